@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Instant;
 
-use super::list::{Guard, Test, guards};
+use super::list::{Edit, Guard, Test, guards};
 use super::scratch::{Ran, Scratch};
 
 /// Names, or parts of them, of the guards to try; all if it is not set.
@@ -51,6 +51,17 @@ fn missed_by(scratch: &Scratch, guard: &Guard) -> Result<String, String> {
         }
     }
     Ok(told.join(", "))
+}
+
+#[test]
+#[ignore = "makes the copy for scripts/simulate --without"]
+fn the_copy_has_a_switch_for_every_guard() {
+    let scratch = Scratch::copy();
+    for guard in guards() {
+        let switch = format!("is_out({:?})", guard.name);
+        let has_switch = |edit: &Edit| scratch.read(&edit.file).contains(&switch);
+        assert!(guard.edits().iter().any(has_switch), "{}", guard.name);
+    }
 }
 
 #[test]

@@ -17,7 +17,7 @@ const LONGEST_BUILD: Duration = Duration::from_mins(40);
 /// Tests that a missing guard brings to wait for ever have failed.
 const LONGEST_RUN: Duration = Duration::from_mins(2);
 
-/// Names the guard that is out; not one of the names that the tests hide from the programs they start.
+/// Names the guard that is out, or several with `+` between them; not one of the names that the tests hide from the programs they start.
 const VARIABLE: &str = "GUARD_TAKEN_OUT";
 
 /// At the end of `lib.rs` of the copy.
@@ -25,7 +25,7 @@ const SWITCH: &str = r#"
 /// Whether a guard is taken out.
 pub(crate) fn is_out(guard: &str) -> bool {
     static OUT: std::sync::OnceLock<Option<String>> = std::sync::OnceLock::new();
-    OUT.get_or_init(|| std::env::var("GUARD_TAKEN_OUT").ok()).as_deref() == Some(guard)
+    OUT.get_or_init(|| std::env::var("GUARD_TAKEN_OUT").ok()).iter().any(|out| out.split('+').any(|it| it == guard))
 }
 "#;
 
@@ -49,18 +49,27 @@ impl Scratch {
     /// The project as it stands in the working tree, with every guard to take out, and the tests of those
     /// that are chosen.
     pub fn build(chosen: &[Guard]) -> Self {
-        let ours = std::env::var_os("CARGO_TARGET_DIR");
-        let ours = ours.map_or(root().join("target"), PathBuf::from);
-        let place = ours.join("guards");
-        let (tree, target) = (place.join("tree"), place.join("target"));
-        let (log, programs) = (place.join("log"), BTreeMap::new());
-        fs::create_dir_all(&tree).unwrap();
-        let mut scratch = Self { tree, target, log, programs };
-        scratch.borrow_dependencies(&ours);
-        scratch.copy_all(&guards());
+        let mut scratch = Self::copy();
+        scratch.borrow_dependencies(&our_target());
         let files = chosen.iter().flat_map(|guard| &guard.tests).map(|test| test.file.as_str());
         scratch.make_programs(&files.collect());
         scratch
+    }
+
+    /// The same, not built.
+    pub fn copy() -> Self {
+        let place = our_target().join("guards");
+        let (tree, target) = (place.join("tree"), place.join("target"));
+        let (log, programs) = (place.join("log"), BTreeMap::new());
+        fs::create_dir_all(&tree).unwrap();
+        let scratch = Self { tree, target, log, programs };
+        scratch.copy_all(&guards());
+        scratch
+    }
+
+    /// A file of the copy.
+    pub fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.tree.join(file)).unwrap()
     }
 
     /// What was built of other packages need not be built again.
@@ -215,6 +224,10 @@ impl Drop for Scratch {
     fn drop(&mut self) {
         let _ = fs::remove_file(self.target.join("debug/cosigner"));
     }
+}
+
+fn our_target() -> PathBuf {
+    std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from)
 }
 
 /// The program that holds a file of tests.

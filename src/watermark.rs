@@ -38,7 +38,7 @@ pub use denial::Denial;
 pub use disk::{FileDisk, SlotDisk};
 pub use export::to_cometbft_state;
 pub use fault::{Fault, FileError};
-pub use file::repair::{Opened, ReadFile, Repair};
+pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};
 pub use import::{Dialect, ImportError, Verify, highest, read_state};
 pub use inspect::{list, peek};

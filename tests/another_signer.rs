@@ -5,12 +5,12 @@ use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
 use std::os::unix::fs::DirBuilderExt as _;
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::{Duration, Instant};
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape, command, trust_disk};
+use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_disk};
 use crate::support::holders::{admit, all_reshare, leave};
 use crate::support::{disk, gave, key, wait};
 use cosigner::keystore::Keystore;
@@ -100,7 +100,6 @@ fn is_free(cluster: &Cluster, id: usize) -> Option<()> {
     cluster.fenced(id).is_none().then_some(())
 }
 
-/// Member 3 was away when 4 took its place, and comes back; 4 was not started again; the disk of 1 goes back to before that.
 #[test]
 fn whoever_has_no_share_exports_no_state() {
     let mut cluster = Cluster::new(Shape::new(2, 3));
@@ -114,6 +113,7 @@ fn whoever_has_no_share_exports_no_state() {
     }
 }
 
+/// Member 3 was away when 4 took its place, and comes back; 4 was not started again; the disk of 1 goes back to before that.
 #[test]
 fn former_shares_never_sign_beside_the_present_ones_of_a_member_that_was_not_started_again() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
@@ -433,18 +433,9 @@ fn a_node_alone_that_has_only_service_keys_left_remembers_its_chain() {
 fn a_node_alone_does_not_sign_beside_a_cluster_that_has_its_key() {
     let (cluster, mut asker) = started(Shape::file(2));
     signs(&mut asker, 3, 1);
-    let home = cluster.directory().join("alone");
-    let copy = cluster.directory().join("copy.json");
-    fs::copy(cluster.directory().join("priv_validator_key.json"), &copy).unwrap();
-    let mut init = command();
-    init.args(["init", "--chain-id", CHAIN, "--backend", "file", "--state-height", "9", "--path"]);
-    init.arg(copy).arg("--home").arg(&home);
-    assert!(init.output().unwrap().status.success());
-    let mut beside = cluster.start_command(1, &home);
+    let mut beside = cluster.start_command(1, &second_home(&cluster));
     beside.env("RUNTIME_DIRECTORY", cluster.memory(1));
-    let beside = beside.args(["--ops-listen", ""]).output().unwrap();
-    let said = String::from_utf8(beside.stderr).unwrap();
-    assert_eq!(beside.status.code(), Some(3), "{said}");
+    let said = refused_start(beside);
     assert!(said.contains("another process of this cosigner runs on this machine"), "{said}");
 }
 
@@ -734,4 +725,101 @@ fn a_chain_that_was_away_signs_only_after_it_was_told_what_was_signed_since() {
     start(&mut cluster, &all);
     refuses(&mut asker, 200, 2);
     signs(&mut asker, 201, 2);
+}
+
+/// A second home with a copy of the key of a node alone.
+fn second_home(cluster: &Cluster) -> PathBuf {
+    let (home, copy) = (cluster.directory().join("alone"), cluster.directory().join("copy.json"));
+    fs::copy(cluster.directory().join("priv_validator_key.json"), &copy).unwrap();
+    let mut init = command();
+    init.args(["init", "--chain-id", CHAIN, "--backend", "file", "--state-height", "9", "--path"]);
+    assert!(init.arg(copy).arg("--home").arg(&home).output().unwrap().status.success());
+    home
+}
+
+/// A start that must be refused: what it says.
+#[track_caller]
+fn refused_start(mut start: Command) -> String {
+    start.args(["--ops-listen", ""]).stderr(Stdio::piped());
+    let mut running = start.spawn().unwrap();
+    let began = Instant::now();
+    while running.try_wait().unwrap().is_none() && began.elapsed() < REFUSED_WITHIN * 5 {
+        std::thread::sleep(Duration::from_millis(10));
+    }
+    // It has ended, unless it signs.
+    let _ = running.kill();
+    let ended = running.wait_with_output().unwrap();
+    let said = String::from_utf8(ended.stderr).unwrap();
+    assert_eq!(ended.status.code(), Some(3), "{said}");
+    said
+}
+
+/// One was started by hand, the other one by a unit.
+#[test]
+fn two_nodes_alone_with_one_key_see_each_other_wherever_their_witnesses_are() {
+    let (cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 3, 1);
+    let mut beside = cluster.start_command(1, &second_home(&cluster));
+    beside.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
+    let said = refused_start(beside);
+    assert!(said.contains("another process of this cosigner runs on this machine"), "{said}");
+    signs(&mut asker, 4, 1);
+}
+
+/// Its disk was written far more often than that of the member.
+#[test]
+fn the_image_of_a_node_alone_does_not_start_on_a_machine_that_has_become_a_member() {
+    let mut cluster = Cluster::new(Shape::file(2));
+    let home = second_home(&cluster);
+    let (code, said) = said_to(&home, &own_memory(), "", &["raise", "--height", "10"]);
+    assert_eq!(code, Some(0), "{said}");
+    cluster.start_all();
+    cluster.wait_leader();
+    stop_all(&mut cluster);
+    let mut image = cluster.start_command(1, &home);
+    image.env("RUNTIME_DIRECTORY", cluster.memory(1));
+    assert!(refused_start(image).contains("gone back in time"));
+}
+
+#[test]
+fn repairing_a_watermark_does_not_take_a_chain_back_from_another_signer() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 3, 1);
+    cluster.terminate(1);
+    done(&cluster, 1, &["export"]);
+    let image = cluster.directory().join("image");
+    disk::copy(cluster.home(1), &image);
+    disk::damage(&disk::watermark_file(cluster.home(1)), &[40]);
+    // Damaged, and then older than this machine has seen it.
+    for height in ["10", "11"] {
+        let said = done(&cluster, 1, &["raise", "--height", height]);
+        assert!(said.contains("handed over to another signer, and stays so"), "{said}");
+        assert!(done(&cluster, 1, &["show"]).contains("handed over"));
+        if height == "10" {
+            disk::copy(&image, cluster.home(1));
+        }
+    }
+    assert!(done(&cluster, 1, &["raise", "--height", "11"]).contains("It signs again"));
+    cluster.start(1);
+    signs(&mut asker, 12, 1);
+}
+
+#[test]
+fn a_chain_whose_file_could_not_be_read_when_it_was_taken_out_must_be_raised() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 3, 1);
+    cluster.terminate(1);
+    let home = cluster.home(1).to_owned();
+    let (file, settings) = (disk::watermark_file(&home), home.join("cosigner.toml"));
+    let [with, whole] = [&settings, &file].map(|path| fs::read(path).unwrap());
+    fs::write(&file, "").unwrap();
+    fs::write(&settings, "").unwrap();
+    assert_eq!(cluster.start_command(1, &home).output().unwrap().status.code(), Some(2));
+    fs::write(&file, whole).unwrap();
+    fs::write(&settings, with).unwrap();
+    cluster.reboot(1);
+    assert!(refused_start(cluster.start_command(1, &home)).contains("state raise"));
+    done(&cluster, 1, &["raise", "--height", "9"]);
+    cluster.start(1);
+    signs(&mut asker, 10, 1);
 }

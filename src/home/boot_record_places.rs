@@ -8,12 +8,16 @@ use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use rustix::process::geteuid;
 use tracing::warn;
 
 use super::directory::Home;
 
 /// Where the last start had it, in `state/`: commands, and starts by hand, have another environment than a service.
 const NOTE: &str = "witness_dir";
+
+/// Where logind makes the directories of login sessions.
+const LOGINS: &str = "/run/user";
 
 /// The directories in which a boot record of this home may lie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -32,7 +36,10 @@ impl BootRecordPlaces {
         // systemd joins several by colons.
         let of_unit = variable("RUNTIME_DIRECTORY")
             .and_then(|directories| std::env::split_paths(&directories).next());
-        let otherwise = || of_login().or_else(own_memory);
+        // A node alone has nobody else who remembers, so its boot record must be where a service finds it.
+        let is_alone = !home.cluster_toml().exists();
+        let login = of_login().filter(|dir| !(is_alone && is_hidden_from_services(dir)));
+        let otherwise = || login.or_else(own_memory);
         Self::choose([setting.map(Path::to_owned), of_unit], noted(home), otherwise)
     }
 
@@ -53,18 +60,11 @@ impl BootRecordPlaces {
     /// old disk may have another note, or none.
     #[must_use]
     pub fn all_of_this_user(&self) -> BTreeSet<PathBuf> {
-        let user = rustix::process::geteuid().as_raw();
-        let is_own = |entry: &fs::DirEntry| entry.metadata().is_ok_and(|it| it.uid() == user);
-        // A unit may have a directory of any name.
-        let units = fs::read_dir("/run").into_iter().flatten().flatten().filter(is_own);
-        let usual = [
-            PathBuf::from(format!("/run/user/{user}/cosigner")),
-            PathBuf::from(format!("/dev/shm/cosigner-{user}")),
-        ];
+        let user = geteuid().as_raw();
         let mut all: BTreeSet<PathBuf> = self.all().map(Path::to_owned).collect();
         all.extend(of_login());
-        all.extend(units.map(|entry| entry.path()));
-        all.extend(usual);
+        all.extend(runtime_directories(Path::new("/run"), user));
+        all.extend([Path::new(LOGINS).join(format!("{user}/cosigner")), shared_memory_of(user)]);
         all
     }
 
@@ -97,6 +97,29 @@ fn of_login() -> Option<PathBuf> {
     variable("XDG_RUNTIME_DIR").map(|dir| PathBuf::from(dir).join("cosigner"))
 }
 
+/// `ProtectHome=yes` in a unit does that.
+fn is_hidden_from_services(dir: &Path) -> bool {
+    dir.starts_with(LOGINS)
+}
+
+/// The directories of a user that systemd may have made for a unit: `RuntimeDirectory=NAME` or `NAME/INSTANCE`.
+fn runtime_directories(run: &Path, user: u32) -> Vec<PathBuf> {
+    let below = |dir: &Path| -> Vec<(PathBuf, u32)> {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        let owned = |entry: fs::DirEntry| {
+            Some((entry.path(), entry.metadata().ok().filter(fs::Metadata::is_dir)?.uid()))
+        };
+        entries.filter_map(owned).collect()
+    };
+    let outer = below(run);
+    let inner: Vec<_> = outer.iter().flat_map(|(dir, _)| below(dir)).collect();
+    outer.into_iter().chain(inner).filter(|(_, owner)| *owner == user).map(|(dir, _)| dir).collect()
+}
+
+fn shared_memory_of(user: u32) -> PathBuf {
+    PathBuf::from(format!("/dev/shm/cosigner-{user}"))
+}
+
 /// Notes that the boot record of a home lies in this directory.
 ///
 /// # Errors
@@ -113,8 +136,8 @@ pub fn note_boot_record(home: &Home, dir: &Path) -> io::Result<()> {
 /// A directory in memory that nobody but this user can use, made if it is not there. Every machine and container has
 /// `/dev/shm`, where any user may have made a directory of this name before.
 fn own_memory() -> Option<PathBuf> {
-    let user = rustix::process::geteuid().as_raw();
-    let dir = Path::new("/dev/shm").join(format!("cosigner-{user}"));
+    let user = geteuid().as_raw();
+    let dir = shared_memory_of(user);
     // It may be there already; what it is decides.
     let _ = DirBuilder::new().mode(0o700).create(&dir);
     let found = fs::symlink_metadata(&dir).ok()?;
@@ -130,6 +153,18 @@ fn noted(home: &Home) -> Option<PathBuf> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_directories_of_units_are_found_two_levels_deep() {
+        let run = tempfile::tempdir().unwrap();
+        fs::create_dir_all(run.path().join("signers/hub")).unwrap();
+        fs::write(run.path().join("signers/pid"), "1").unwrap();
+        let user = geteuid().as_raw();
+        let found = runtime_directories(run.path(), user);
+        assert_eq!(found, ["signers", "signers/hub"].map(|name| run.path().join(name)));
+        assert!(runtime_directories(run.path(), user + 1).is_empty());
+        assert!(is_hidden_from_services(Path::new("/run/user/1000/cosigner")));
+    }
 
     #[test]
     fn a_start_without_its_service_finds_the_witness_where_the_service_had_it() {

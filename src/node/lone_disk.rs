@@ -3,13 +3,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
 
 use super::engine_thread::wall;
 use super::error::{KeepError, NodeError};
-use super::startup_check::{Files, hand_over};
+use super::startup_check::{Files, INCARNATIONS, hand_over};
 use crate::fs::shell;
 use crate::home::{
     BootRecordPlaces, Home, Loaded, LoadedChain, note_lost_writes, noted_lost_writes,
@@ -18,6 +19,7 @@ use crate::signing::UnconfiguredChain;
 use crate::types::{ChainId, KeyId, PublicKey};
 use crate::watermark::{
     BootRecord, BootRecordError, Fault, FileError, Sharing, Unproven, WatermarkFile, file_name,
+    list, sequence_at,
 };
 
 /// More than it takes to write a mark into a watermark file.
@@ -31,6 +33,12 @@ pub struct LostWrites {
 }
 
 impl LostWrites {
+    /// Whether this chain has forgotten signatures.
+    #[must_use]
+    pub fn concerns(&self, chain: &ChainId) -> bool {
+        self.chains.contains_key(chain)
+    }
+
     /// Notes them on that disk: it is refused after a reboot, too.
     fn note(&self, home: &Home) {
         let lost = self.chains.values().filter_map(|why| match why {
@@ -85,17 +93,16 @@ pub fn check_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Resu
 
 /// Notes what the disk of a node alone has forgotten, where a start or a command ends before it looks, whatever its settings say.
 pub fn note_older_disk(home: &Home) {
-    let Ok(files) = Files::read(&home.watermarks()) else { return };
     if home.cluster_toml().exists() {
         return;
     }
+    let written = writes_known(&BootRecordPlaces::of(home, None), home);
+    let Ok(files) = Files::read(&home.watermarks()) else { return };
+    let disk = files.sequences(0);
     let files = files.unconfigured_chains(&BTreeMap::new()).into_iter();
     // Another home of this machine may have what is marked here.
     for file in files.filter(|file| file.record.elsewhere().is_none()) {
-        let keys = BTreeMap::from([(file.chain, file.key)]);
-        if let Ok(lost) = look_for_lost(&BootRecordPlaces::of(home, None), &keys, home) {
-            lost.note(home);
-        }
+        lost_of(&BTreeMap::from([(file.chain, file.key)]), &written, &disk, home).note(home);
     }
 }
 
@@ -172,6 +179,7 @@ pub(super) fn leave_out(
     home: &Home,
     files: &mut [UnconfiguredChain],
 ) -> Result<(), NodeError> {
+    note_unreadable(home)?;
     let written = writes_known(&BootRecordPlaces::of(home, None), home);
     let disk = Files::read(&home.watermarks())?.sequences(0);
     let left_out = files.iter().filter(|file| keys.contains(&(file.chain.clone(), file.key)));
@@ -192,7 +200,7 @@ pub(super) fn leave_out(
     let mut disk = Files::read(&home.watermarks())?.sequences(0);
     // Above every image, also a newer one. What was marked before may be another home's by now.
     let new = older.into_iter().filter(|(_, (_, is_new))| *is_new);
-    disk.extend(new.map(|(name, _)| (name, wall().0.saturating_mul(1000))));
+    disk.extend(new.map(|(name, _)| (name, sequence_at(wall()))));
     // Only what no boot record knows yet: another home of this machine may sign with the key since, and write its own.
     for (chain, key) in keys {
         let name = file_name(chain, key);
@@ -207,10 +215,22 @@ pub(super) fn leave_out(
     Ok(())
 }
 
+/// A file that cannot be read takes no mark, and may be readable again when its chain comes back. It counts as older from now on,
+/// which `state raise` ends as it ends a mark.
+fn note_unreadable(home: &Home) -> Result<(), NodeError> {
+    let unreadable = list(&home.watermarks())?.into_iter().filter_map(Result::err);
+    let names = unreadable.filter_map(|why| Some(why.path.file_name()?.to_str()?.to_owned()));
+    let noted: BTreeMap<String, u64> = names.map(|name| (name, sequence_at(wall()))).collect();
+    if noted.is_empty() {
+        return Ok(());
+    }
+    Ok(note_lost_writes(home, noted).map_err(|why| KeepError::from(why.to_string()))?)
+}
+
 /// A sequence number above all that the disk of a node alone may have forgotten.
 #[must_use]
 pub fn above_lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
-    lone_writes(home, chain, key).max(wall().0.saturating_mul(1000))
+    lone_writes(home, chain, key).max(sequence_at(wall()))
 }
 
 /// Whether a node alone has started with this chain since the machine did: only then is its disk known to be current.
@@ -230,13 +250,47 @@ fn lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
 
 /// How often each watermark file was written, as far as anything on this machine knows.
 fn writes_known(places: &BootRecordPlaces, home: &Home) -> BTreeMap<String, u64> {
-    let places = places.all_of_this_user();
-    let mut writes = BootRecord::writes_in(places.iter().map(PathBuf::as_path));
-    for (name, noted) in noted_lost_writes(home) {
-        let known = writes.entry(name).or_default();
-        *known = noted.max(*known);
+    let mut writes = noted_lost_writes(home);
+    for dir in places.all_of_this_user() {
+        // A member that keeps its boot record elsewhere is another signer, not an earlier start of this one.
+        let is_own_place = places.all().any(|own| is_same_file(own, &dir));
+        for seen in BootRecord::writes_in(&dir) {
+            let is_of_a_member = seen.get(INCARNATIONS).is_some_and(|seq| *seq > 0);
+            if is_of_a_member && !is_own_place {
+                continue;
+            }
+            for (name, seq) in seen {
+                // A member counts its writes from 0, a node alone from the time of its start.
+                let shared = BootRecord::shared_since(&dir, &name).filter(|_| is_of_a_member);
+                let seq = seq.max(shared.map_or(0, |since| sequence_at(since.into())));
+                let known = writes.entry(name).or_default();
+                *known = seq.max(*known);
+            }
+        }
     }
     writes
+}
+
+/// Refuses if a node alone signs with one of these keys, and keeps its boot record elsewhere. The own locks are taken first: of
+/// two that start at once, at least one sees the other.
+fn check_no_other_home(
+    places: &BootRecordPlaces,
+    keys: &BTreeMap<ChainId, KeyId>,
+) -> Result<(), NodeError> {
+    let is_own = |dir: &PathBuf| places.all().any(|own| is_same_file(own, dir));
+    for dir in places.all_of_this_user().iter().filter(|dir| !is_own(dir)) {
+        for (chain, key) in keys {
+            BootRecord::check_unlocked_in(dir, &file_name(chain, key))
+                .map_err(NodeError::Running)?;
+        }
+    }
+    Ok(())
+}
+
+/// Also by another path, such as `/var/run` for `/run`.
+fn is_same_file(one: &Path, other: &Path) -> bool {
+    let id = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
+    one == other || id(one).is_some_and(|one| Some(one) == id(other))
 }
 
 fn open(dir: &Path, keys: &BTreeMap<ChainId, KeyId>) -> Result<Option<BootRecord>, NodeError> {
@@ -280,30 +334,30 @@ pub(super) fn open_lone(
         // It signs for no chain, and there may be others like it on this machine.
         return Ok(LoneBootRecords { present: None, earlier: None });
     }
-    let lost = look_for_lost(places, keys, home)?;
+    let written = writes_known(places, home);
+    let lost = lost_of(keys, &written, &Files::read(&home.watermarks())?.sequences(0), home);
     lost.note(home);
     let open_in = |dir: &Option<PathBuf>| dir.as_ref().map_or(Ok(None), |dir| open(dir, keys));
     let found =
         LoneBootRecords { present: open_in(&places.present)?, earlier: open_in(&places.earlier)? };
+    check_no_other_home(places, keys)?;
     if lost.chains.is_empty() { Ok(found) } else { Err(NodeError::DiskWentBack(lost)) }
 }
 
-/// What the disk has forgotten of these chains, as far as anything on this machine knows.
-fn look_for_lost(
-    places: &BootRecordPlaces,
+/// What the disk has forgotten of these chains. Read `written` before `disk`: a process that runs writes in the other order.
+fn lost_of(
     keys: &BTreeMap<ChainId, KeyId>,
+    written: &BTreeMap<String, u64>,
+    disk: &BTreeMap<String, u64>,
     home: &Home,
-) -> Result<LostWrites, NodeError> {
-    // The witness before the disk: a process that runs writes in the other order.
-    let written = writes_known(places, home);
-    let disk = Files::read(&home.watermarks())?.sequences(0);
+) -> LostWrites {
     // What is not served signs nothing, and counts as left out from this start on.
     let lost = keys.iter().filter_map(|(chain, key)| {
         let name = file_name(chain, key);
         let why = Unproven::of(&name, *written.get(&name)?, disk.get(&name).copied())?;
         Some((chain.clone(), why))
     });
-    Ok(LostWrites { home: home.root().to_owned(), chains: lost.collect() })
+    LostWrites { home: home.root().to_owned(), chains: lost.collect() }
 }
 
 fn ids(keys: &BTreeMap<ChainId, PublicKey>) -> BTreeMap<ChainId, KeyId> {
@@ -463,7 +517,13 @@ mod tests {
         let others = BootRecord::open(memory.path(), &owner_of(&served)).unwrap();
         others.begin(&Tag::ALONE, &BTreeMap::from([(name.clone(), u64::MAX - 9)])).unwrap();
         leave_out_each(&home, &chain, keys);
-        assert_eq!(BootRecord::writes_in([memory.path()])[&name], u64::MAX - 9);
+        assert_eq!(
+            BootRecord::writes_in(memory.path())
+                .filter_map(|it| it.get(&name).copied())
+                .max()
+                .unwrap(),
+            u64::MAX - 9
+        );
     }
 
     #[test]

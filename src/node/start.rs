@@ -399,7 +399,7 @@ impl Place {
         home: &Home,
     ) -> Result<(), NodeError> {
         let files = &mut self.options.unconfigured_chains;
-        if self.cluster.is_none() && !unserved.is_empty() {
+        if self.cluster.is_none() {
             return leave_out(&unserved, home, files);
         }
         Ok(hand_over(&home.watermarks(), &unserved, files, &BTreeSet::new())?)

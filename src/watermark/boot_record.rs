@@ -10,6 +10,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::SystemTime;
 
 mod boot;
 mod fault;
@@ -89,7 +90,7 @@ impl BootRecord {
     /// # Errors
     /// [`BootRecordError::InUse`] if one does, or the system's.
     pub fn lock_file(&self, name: &str, sharing: Sharing) -> Result<(), BootRecordError> {
-        self.file.lock(&format!("{name}.lock"), sharing)
+        self.file.lock(&place::lock_name(name), sharing)
     }
 
     /// The path of the file.
@@ -159,17 +160,25 @@ impl BootRecord {
         all
     }
 
-    /// How often each file was written in this boot, as the boot records of all owners in these directories say.
+    /// How often each file was written in this boot, as each boot record in this directory says, of whatever owner.
+    pub fn writes_in(dir: &Path) -> impl Iterator<Item = BTreeMap<String, u64>> {
+        let all = BootId::present().into_iter().flat_map(|boot| Self::all_in(dir, boot));
+        all.map(|(_, found)| found.files)
+    }
+
+    /// Refuses if a node alone that keeps its boot record in this directory holds the [lock](Self::lock_file) of a file.
+    ///
+    /// # Errors
+    /// [`BootRecordError::InUse`].
+    pub fn check_unlocked_in(dir: &Path, name: &str) -> Result<(), BootRecordError> {
+        let path = dir.join(place::lock_name(name));
+        if place::is_held_alone(&path) { Err(BootRecordError::InUse { path }) } else { Ok(()) }
+    }
+
+    /// When members of a cluster that keep their boot records in this directory last began to sign with a file.
     #[must_use]
-    pub fn writes_in<'a>(dirs: impl IntoIterator<Item = &'a Path>) -> BTreeMap<String, u64> {
-        let Ok(boot) = BootId::present() else { return BTreeMap::new() };
-        let mut writes = BTreeMap::new();
-        let all = dirs.into_iter().flat_map(|dir| Self::all_in(dir, boot));
-        for (name, seq) in all.flat_map(|(_, found)| found.files) {
-            let known: &mut u64 = writes.entry(name).or_default();
-            *known = seq.max(*known);
-        }
-        writes
+    pub fn shared_since(dir: &Path, name: &str) -> Option<SystemTime> {
+        place::shared_since(&dir.join(place::lock_name(name)))
     }
 
     /// Whether a node alone has started with this file in this boot. Commands note what they write, too, also on a disk that is old.

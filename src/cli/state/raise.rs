@@ -3,11 +3,11 @@
 use crate::home::{Home, TakenState, take_state};
 use crate::node::{NodeError, above_lone_writes, check_lone_disk, record_lone_disk};
 use crate::types::{ChainId, Height, KeyId};
-use crate::watermark::{Fault, FileError, Record, WatermarkFile, list, peek};
-
-use super::{
-    ASKS_NEXT, SET_CEILING_AGAIN, before_writing, height, if_member, key_of, now, refused, words,
+use crate::watermark::{
+    Elsewhere, Fault, FileError, Opened, Record, Stored, WatermarkFile, list, peek,
 };
+
+use super::{ASKS_NEXT, SET_CEILING_AGAIN, before_writing, height, key_of, now, refused, words};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 
@@ -37,27 +37,33 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
-    let chain = &chain;
-    let before = raise(home, &taken, chain, &key, args.height)?;
-    let height = args.height;
+    let (chain, height) = (&chain, args.height);
+    let before = look(home, chain, &key, height)?;
+    let went_back = has_gone_back(home, &taken, chain)?;
+    // Whoever repairs a file, as a refusal has told him to, has not said that the other signer has stopped.
+    let stays_handed_over = before.is_handed_over && (before.is_damaged || went_back);
+    let floor = Record::floor(height, now())
+        .with_elsewhere(stays_handed_over.then_some(Elsewhere::HandedOver));
+    write(home, &taken, chain, &key, &floor)?;
+    let next = match stays_handed_over {
+        true => STAYS_HANDED_OVER.to_owned(),
+        false => format!("It signs again once the chain is above {height}."),
+    };
+    let others = match taken.state {
+        None => format!("\n{SET_CEILING_AGAIN}"),
+        Some(_) => {
+            format!(" Raise the other cosigners of this cluster to {height}, too.\n{ASKS_NEXT}")
+        }
+    };
     crate::cli::print(&format!(
         "chain {chain}: this cosigner signs nothing at or below height {height} any more, in any round\n\
-         before: {before}\n\
-         It signs again once the chain is above {height}.{}{}\n",
-        if taken.state.is_none() {
-            format!("\n{}", SET_CEILING_AGAIN.trim_end())
-        } else {
-            String::new()
-        },
-        if_member(
-            &taken,
-            &format!(
-                " Raise the other cosigners of this cluster to {height}, too.\n{}",
-                ASKS_NEXT.trim_end()
-            )
-        )
+         before: {}\n{next}{others}",
+        before.words
     ))
 }
+
+const STAYS_HANDED_OVER: &str = "The watermark is repaired, but the chain was handed over to another signer, and stays so. To take it \
+     back, stop that signer for good, and run this again, with a height that the chain has not reached by then.";
 
 /// Also of a chain that is not in the settings any more, if this home still has its watermark: state recovery may
 /// wait for it.
@@ -78,49 +84,65 @@ fn key_to_raise(
     }
 }
 
-/// Raises or repairs; says how the file was before.
-fn raise(
-    home: &Home,
-    taken: &TakenState,
-    chain: &ChainId,
-    key: &KeyId,
-    height: Height,
-) -> Result<String, Failure> {
-    let (dir, floor) = (home.watermarks(), Record::floor(height, now()));
+/// How a file was before it is raised or repaired.
+struct Before {
+    words: String,
+    is_damaged: bool,
+    is_handed_over: bool,
+}
+
+/// Refuses a height that would not raise the file. The lock of the home keeps other processes from writing between this look and
+/// the write. A look alone changes nothing, so neither does a refusal.
+fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Before, Failure> {
+    let dir = home.watermarks();
     let refused = |source: FileError| refused(home, chain, source);
-    // The lock keeps other processes from writing between this look and the write. A look alone
-    // changes nothing, so neither does a refusal.
+    let is_handed_over = |record: &Record| record.elsewhere() == Some(Elsewhere::HandedOver);
     let fault = match peek(&dir, chain, key) {
-        Ok(stored) => {
-            let before = stored.record.hrs();
-            if let Some(recorded) = before.filter(|recorded| floor.hrs() <= Some(*recorded)) {
+        Ok(Stored { record, .. }) => {
+            let (floor, before) = (Record::floor(height, now()).hrs(), record.hrs());
+            // The same height once more takes back a handover.
+            if floor < before || (floor == before && record.elsewhere().is_none()) {
                 return Err(Failure::refused(format!(
                     "chain {chain}: {}; --height {height} would not raise it, and it never goes down. \
                      Give a height that the chain has not reached yet",
-                    words(Some(recorded))
+                    words(before)
                 )));
             }
-            write(home, taken, chain, key, &floor)?;
-            return Ok(words(before));
+            let is_handed_over = is_handed_over(&record);
+            return Ok(Before { words: words(before), is_damaged: false, is_handed_over });
         }
         Err(error) if is_damage(&error.fault) => error.fault,
         Err(error) => return Err(refused(error)),
     };
-    if let Fault::OneSlotDamaged { hrs: Some(readable), .. } = fault
-        && height <= readable.height
-    {
-        return Err(Failure::refused(format!(
-            "chain {chain}: the watermark is damaged, and what can be read of it, {readable}, is older than what is lost: \
-             --height {height} is not above it; give a height that the chain has not reached yet"
-        )));
-    }
-    write(home, taken, chain, key, &floor)?;
-    Ok(match fault {
+    let words = match fault {
+        Fault::OneSlotDamaged { hrs: Some(readable), .. } if height <= readable.height => {
+            return Err(Failure::refused(format!(
+                "chain {chain}: the watermark is damaged, and what can be read of it, {readable}, is older than what is lost: \
+                 --height {height} is not above it; give a height that the chain has not reached yet"
+            )));
+        }
         Fault::OneSlotDamaged { hrs, .. } => {
             format!("damaged; what could be read of it: {}", words(hrs))
         }
         _ => "damaged".to_owned(),
-    })
+    };
+    let opened = WatermarkFile::open_for_recovery(&dir, chain, key).map_err(refused)?;
+    let is_handed_over =
+        matches!(opened, Opened::Damaged { best: Some(best), .. } if is_handed_over(&best));
+    Ok(Before { words, is_damaged: true, is_handed_over })
+}
+
+/// Whether a node alone has forgotten signatures of this chain, which raising mends. Refuses beside a process that signs with one of
+/// its keys.
+fn has_gone_back(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<bool, Failure> {
+    if taken.state.is_some() {
+        return Ok(false);
+    }
+    match check_lone_disk(&taken.keys, home) {
+        Err(why @ NodeError::Running(_)) => Err(why.into()),
+        Err(NodeError::DiskWentBack(lost)) => Ok(lost.concerns(chain)),
+        _ => Ok(false),
+    }
 }
 
 /// Writes the raised watermark. Of a node alone it is the remedy for a disk that has gone back in time, and for no other chain on
@@ -133,11 +155,6 @@ fn write(
     floor: &Record,
 ) -> Result<(), Failure> {
     let is_alone = taken.state.is_none();
-    // A disk that went back is what this mends; a process that signs with this key is not.
-    if let (true, Err(why @ NodeError::Running(_))) = (is_alone, check_lone_disk(&taken.keys, home))
-    {
-        return Err(why.into());
-    }
     let after = if is_alone { above_lone_writes(home, chain, key) } else { 0 };
     before_writing(taken)?;
     WatermarkFile::raise(&home.watermarks(), chain, key, floor, after)

@@ -6,7 +6,7 @@ use std::os::unix::fs::{
     DirBuilderExt as _, FileExt as _, MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _,
 };
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use rustix::fs::{Gid, OFlags, StatFs, Uid, fchown, fstatfs};
 use rustix::process::geteuid;
@@ -26,6 +26,21 @@ const READ_LIMIT_BYTES: u64 = (ENTRY_BYTES as u64) * 65_536 + 1;
 pub(super) fn file_name(owner: &[u8; 32]) -> String {
     let prefix: Vec<u8> = owner.iter().copied().take(8).collect();
     format!("cosigner-{}.{EXTENSION}", hex::encode(prefix))
+}
+
+/// The name of the lock for a watermark file.
+pub(super) fn lock_name(name: &str) -> String {
+    format!("{name}.lock")
+}
+
+/// Whether another process holds this lock, and shares it with nobody.
+pub(super) fn is_held_alone(lock: &Path) -> bool {
+    File::open(lock).is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
+}
+
+/// When the name of a cluster was last written into this lock.
+pub(super) fn shared_since(lock: &Path) -> Option<SystemTime> {
+    lock.metadata().ok().filter(|it| it.len() > 0)?.modified().ok()
 }
 
 /// Opens and locks the file. Creates it and its directory if they are missing.

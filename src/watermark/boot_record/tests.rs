@@ -295,8 +295,11 @@ fn how_often_a_file_was_written_is_known_by_the_witnesses_of_all_owners_and_plac
         let left = BootRecord::open_in_boot(places[place].path(), &[owner; 32], boot).unwrap();
         left.begin(&TAG, &files(&written)).unwrap();
     }
-    let written = BootRecord::writes_in(places.iter().map(TempDir::path));
-    assert_eq!(written, files(&[("a", 6), ("b", 1), ("c", 1), ("d", 3)]));
+    let written = places.iter().flat_map(|place| BootRecord::writes_in(place.path()));
+    let mut written: Vec<_> = written.collect();
+    written.sort();
+    let of_this_boot = [[("a", 4), ("b", 1)], [("a", 5), ("d", 3)], [("a", 6), ("c", 1)]];
+    assert_eq!(written, of_this_boot.map(|written| files(&written)));
 }
 
 #[test]

@@ -46,6 +46,12 @@ pub struct ReadFile {
     stored: Stored,
 }
 
+/// A sequence number above all that a node alone has written until then: more than one write in a microsecond is impossible.
+#[must_use]
+pub const fn sequence_at(time: UnixMillis) -> u64 {
+    time.0.saturating_mul(1000)
+}
+
 impl ReadFile {
     /// The record in the file, which may not be durable yet.
     #[must_use]
@@ -73,8 +79,7 @@ impl ReadFile {
     ) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
         let (path, record) = (self.path.clone(), self.stored.record.clone());
         let (chain, key) = (self.stored.chain.clone(), self.stored.key);
-        // More than one write in a microsecond is impossible.
-        let written = self.into_repair().put(&record, now.0.saturating_mul(1000));
+        let written = self.into_repair().put(&record, sequence_at(now));
         match written {
             // A full disk still has the place of this file.
             Err(FileError { fault: Fault::Io { source, .. }, .. })

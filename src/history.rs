@@ -3,18 +3,22 @@
 //! Each member remembers its own part: who asked and when, who coordinated, how late each answer was, how long the
 //! disk took. `explain` puts the parts of all members together.
 
+mod blocks;
 mod catch_up;
 pub mod event;
 pub mod explain;
+mod missed;
 mod newest;
 mod ring;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 
+pub use blocks::{Blocks, Heights, InBlock};
 pub use event::record::Now;
 pub use event::{Answered, Coordinated, Event, MemberAnswer, What, Written};
-pub use explain::{BEFORE, Explanation, Gap, MemberPart, Missed, Part, explain, missed};
+pub use explain::{BEFORE, Explanation, MemberPart, Part, explain};
+pub use missed::{Gap, Missed, missed};
 use newest::Newest;
 pub use newest::{Vote, strip};
 use prost::Message as _;
@@ -27,6 +31,8 @@ use crate::types::{ChainId, UnixMillis};
 #[derive(Clone, Debug, Default)]
 pub struct History {
     chains: Arc<BTreeMap<ChainId, Mutex<Kept>>>,
+    /// Under locks of their own, which the signing thread never takes.
+    blocks: Arc<BTreeMap<ChainId, Mutex<Blocks>>>,
 }
 
 /// What is kept of one chain.
@@ -36,6 +42,8 @@ struct Kept {
     newest: Newest,
     /// Since when nothing is forgotten, unless the ring is full.
     since: u64,
+    /// The height of the last prevote that this member has heard of.
+    prevoted: Option<i64>,
 }
 
 /// What outlives a restart.
@@ -59,6 +67,8 @@ struct StoredChain {
     /// As in [`NewestVotes`].
     #[prost(uint64, tag = "3")]
     since: u64,
+    #[prost(message, required, tag = "4")]
+    blocks: Blocks,
 }
 
 /// What another member asks for.
@@ -73,13 +83,16 @@ pub struct Question {
     /// The last height.
     #[prost(int64, tag = "3")]
     pub to: i64,
-    /// Only which precommits were answered.
+    /// Only which precommits were answered or written, and which requests failed.
     #[prost(bool, tag = "4")]
     pub only_precommits: bool,
     /// Nothing of the above: how the member is now. The answer is a [`Present`]; releases that do not know this question
     /// answer with no bytes.
     #[prost(bool, tag = "5")]
     pub present: bool,
+    /// With `present`: only the votes of the last seconds, for a member that has the earlier ones.
+    #[prost(bool, tag = "6")]
+    pub only_recent: bool,
 }
 
 /// How a member is now.
@@ -91,6 +104,37 @@ pub struct Present {
     /// The newest votes of its chains.
     #[prost(message, repeated, tag = "2")]
     pub chains: Vec<NewestVotes>,
+    /// Events before this time, by the clock of the member, are left out; 0 if none are.
+    #[prost(uint64, tag = "3")]
+    pub recent_from: u64,
+}
+
+impl Present {
+    /// The same for a member that has what happened before this time.
+    #[must_use]
+    pub fn recent(&self, from: UnixMillis) -> Self {
+        let recent = |it: &NewestVotes| NewestVotes {
+            chain: it.chain.clone(),
+            events: it.events.iter().filter(|event| event.at >= from.0).cloned().collect(),
+            since: it.since,
+            blocks: it.blocks.recent(),
+        };
+        let chains = self.chains.iter().map(recent).collect();
+        Self { status: self.status.clone(), chains, recent_from: from.0 }
+    }
+
+    /// Puts the events back that [`Self::recent`] has left out, from the answer before.
+    pub fn complete(&mut self, mut earlier: Self) {
+        for chain in &mut self.chains {
+            let Some(known) = earlier.chains.iter_mut().find(|it| it.chain == chain.chain) else {
+                continue;
+            };
+            known.events.retain(|event| event.at < self.recent_from);
+            known.events.append(&mut chain.events);
+            let too_many = known.events.len().saturating_sub(newest::MOST_EVENTS);
+            chain.events = known.events.split_off(too_many);
+        }
+    }
 }
 
 /// What a member remembers of the newest heights of one chain.
@@ -105,6 +149,9 @@ pub struct NewestVotes {
     /// Since when nothing is forgotten, by the clock of this member: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub since: u64,
+    /// What it knows of the blocks.
+    #[prost(message, required, tag = "4")]
+    pub blocks: Blocks,
 }
 
 /// The events of the asked heights, and how far back this member remembers.
@@ -141,8 +188,18 @@ impl Kept {
     }
 
     fn push(&mut self, event: &Event) {
+        let is_not_prevoted = self.prevoted.is_some_and(|prevoted| prevoted < event.height);
+        let marked = is_not_prevoted.then(|| event.without_prevote()).flatten();
+        let event = marked.as_ref().unwrap_or(event);
         self.all.push(event);
+        self.note_newest(event);
+    }
+
+    fn note_newest(&mut self, event: &Event) {
         self.newest.push(event);
+        if event.step == 2 {
+            self.prevoted = Some(event.height);
+        }
     }
 }
 
@@ -155,18 +212,37 @@ impl History {
     ) -> Self {
         let readable = stored.iter().find_map(|stored| Stored::decode(stored.as_slice()).ok());
         let stored = readable.unwrap_or_default();
-        let chains = chains.into_iter().map(|chain| {
-            let mut kept = Kept { since: now.0, ..Kept::default() };
+        let (mut all_kept, mut all_blocks) = (BTreeMap::new(), BTreeMap::new());
+        for chain in chains {
+            let (mut kept, mut blocks) =
+                (Kept { since: now.0, ..Kept::default() }, Blocks::default());
             if let Some(known) = stored.chains.iter().find(|it| it.chain == chain.as_str()) {
                 kept.all = Ring::of(known.events.clone());
                 let newest = kept.all.last(newest::MOST_EVENTS);
-                newest.iter().for_each(|event| kept.newest.push(event));
+                newest.iter().for_each(|event| kept.note_newest(event));
+                blocks.merge(&known.blocks);
                 // What happened after the last time that it was stored is gone.
                 kept.since = if stored.is_complete { known.since } else { now.0 };
             }
-            (chain.clone(), Mutex::new(kept))
-        });
-        Self { chains: Arc::new(chains.collect()) }
+            all_kept.insert(chain.clone(), Mutex::new(kept));
+            all_blocks.insert(chain.clone(), Mutex::new(blocks));
+        }
+        Self { chains: Arc::new(all_kept), blocks: Arc::new(all_blocks) }
+    }
+
+    /// What is known of the blocks of a chain.
+    #[must_use]
+    pub fn blocks(&self, chain: &ChainId) -> Blocks {
+        self.change_blocks(chain, |blocks| blocks.clone()).unwrap_or_default()
+    }
+
+    /// Changes it, if the chain is served here.
+    pub fn change_blocks<T>(
+        &self,
+        chain: &ChainId,
+        change: impl FnOnce(&mut Blocks) -> T,
+    ) -> Option<T> {
+        Some(change(&mut self.blocks.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
     /// All of it, for the next process.
@@ -174,7 +250,12 @@ impl History {
     pub fn to_bytes(&self, is_complete: bool) -> Vec<u8> {
         let chains = self.chains.iter().map(|(chain, kept)| {
             let (ring, since) = kept.lock().unwrap_or_else(PoisonError::into_inner).copy();
-            StoredChain { chain: chain.to_string(), events: ring.to_vec(), since }
+            StoredChain {
+                chain: chain.to_string(),
+                events: ring.to_vec(),
+                since,
+                blocks: self.blocks(chain),
+            }
         });
         Stored { chains: chains.collect(), is_complete }.encode_to_vec()
     }
@@ -190,11 +271,13 @@ impl History {
     #[must_use]
     pub fn newest(&self) -> Vec<NewestVotes> {
         let of = |(chain, kept): (&ChainId, &Mutex<Kept>)| {
+            let blocks = self.blocks(chain);
             let kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
             NewestVotes {
                 chain: chain.to_string(),
                 events: kept.newest.events(),
                 since: kept.since,
+                blocks,
             }
         };
         self.chains.iter().map(of).collect()
@@ -214,7 +297,9 @@ impl History {
             remembered.oldest = oldest.min(height);
             remembered.newest = remembered.newest.max(height);
             let is_asked_for = (question.from..=question.to).contains(&height)
-                && (!question.only_precommits || event.is_answered_precommit());
+                && (!question.only_precommits
+                    || event.decides_a_vote()
+                    || event.is_written_precommit());
             if is_asked_for {
                 remembered.events.push(event);
             }
@@ -237,7 +322,7 @@ mod tests {
         }
         let question = |chain: &str, from, to, only_precommits| {
             let chain = chain.to_owned();
-            history.answer(&Question { chain, from, to, only_precommits, present: false })
+            history.answer(&Question { chain, from, to, only_precommits, ..Question::default() })
         };
         let all = question("c", 6, 7, false);
         assert_eq!((all.events.len(), all.oldest, all.newest, all.since), (4, 5, 9, 7));

@@ -10,6 +10,7 @@
 //! computations. Nothing here decides what is signed.
 
 mod background;
+mod block_check;
 mod boot_record_writer;
 mod certificate_keeper;
 mod chains;
@@ -28,6 +29,7 @@ mod listen;
 mod lone_disk;
 mod member_disk;
 mod member_keeper;
+mod observer;
 mod present;
 mod raft_transport;
 mod service;

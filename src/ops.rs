@@ -12,28 +12,29 @@ mod log;
 mod log_queue;
 mod metrics;
 mod page;
-mod ready;
 mod request_stats;
+mod rpc;
 mod server;
 mod status;
 mod view;
 
-pub use client::{get, get_with_header};
+pub use client::{get, get_from};
 pub use durations::{Durations, SharedDurations};
-pub use findings::{Finding, findings};
+pub use findings::{Finding, Level, Timeline, judge, refusal_status};
 pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_last;
 pub use metrics::{Description, Sample, descriptions};
-pub use ready::{Condition, NotReady, not_ready};
 pub use request_stats::{Answered, RequestStats};
+pub use rpc::Comparison;
 pub use server::{Source, serve};
+pub use status::ready::{NotReady, assess};
 pub use status::{
     ChainStatus, Counts, GET_KEY, KeyFaultStatus, LastDenied, LastFailed, LastSignState,
-    LastSigned, MemberStatus, MissingStatus, RawCounts, RecoveryStatus, ServiceCounts,
-    ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
+    LastSigned, MemberStatus, MissingStatus, RawCounts, RecoveryStatus, RefusalStatus, RpcStatus,
+    ServiceCounts, ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
 };
-pub use view::{Concern, Level, View};
+pub use view::View;
 
 /// The version of this program. Between two releases it names the commit.
 pub const VERSION: &str = env!("COSIGNER_VERSION");

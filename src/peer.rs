@@ -14,6 +14,7 @@ mod io;
 mod link;
 mod raft_channels;
 mod reconnect_backoff;
+mod refusal;
 mod registry;
 mod serve;
 mod setup;

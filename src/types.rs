@@ -12,6 +12,7 @@ mod hrs;
 mod key;
 mod line_limit;
 mod member;
+mod refusal;
 mod text;
 mod timestamp;
 mod verify;
@@ -27,6 +28,7 @@ pub use key::{Algorithm, KeyId, PublicKey, PublicKeyError, Signature, UnknownAlg
 pub use line_limit::{Line, LineLimit};
 pub use member::{Incarnation, MemberId, MemberIdError, Threshold, ThresholdError, always_meet};
 pub(crate) use member::{members_and_verb, name_members};
+pub use refusal::Refusal;
 pub use text::{
     TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, text_of,
     without_mark, without_space,

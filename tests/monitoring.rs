@@ -108,7 +108,12 @@ fn every_expression_names_series_and_labels_of_a_real_scrape() {
     let mut asker = Asker::listen();
     let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
     asker.verify_with(cluster.public_key());
+    // A finding has a series only while it lasts.
+    crate::findings::edit(&cluster, 3, |it| {
+        it.replace("[[chain]]", "[[chain]]\nbech32_prefix = \"osmo\"")
+    });
     cluster.start_all();
+    crate::findings::found(&cluster, 1, "settings_differ");
     for kind in KINDS {
         let ending = asker.ask(&Ask::new(kind, 1, [1; 32]), PATIENCE);
         assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");

@@ -153,3 +153,18 @@ groups:
           summary: "{{ $labels.job }}: one write in a hundred takes the disk of {{ $labels.instance }} longer than {{ $value | humanizeDuration }}"
           command: cat /proc/pressure/io
           runbook: docs/alerts.md#cosignerdiskslow
+
+      # Whatever the cosigners find, and no rule above says.
+      - alert: CosignerFinding
+        expr: |
+          max by (job, finding, chain_id, peer) (
+            cosigner_finding{finding!~"votes_.*|member_away|members_apart|member_misbehaves|validator_away"}
+              unless on (job, finding) label_replace(cosigner_ready_state, "finding", "$1", "state", "(.*)")
+          )
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.job }}: {{ $labels.finding }} {{ $labels.chain_id }}{{ if $labels.peer }} at member {{ $labels.peer }}{{ end }}"
+          command: sudo -u cosigner cosigner status --home /var/lib/cosigner
+          runbook: docs/alerts.md#cosignerfinding

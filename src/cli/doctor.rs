@@ -45,22 +45,14 @@ Examples:
 Exit codes: 0 no problems, perhaps warnings; 1 problems; 2 bad usage or configuration; 3 start would refuse for
 safety.")]
 pub(super) struct Args {
-    /// RPC of a CometBFT node, whose chain the watermark is compared with; may be repeated
-    #[arg(long, value_name = "URL", value_parser = rpc)]
+    /// RPC of a CometBFT node, whose chain the watermark is compared with; may be repeated [default: `rpc` of each chain]
+    #[arg(long, value_name = "URL", value_parser = HostPort::of_rpc)]
     rpc: Vec<HostPort>,
     /// Print the findings as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
     running: RunningArgs,
-}
-
-/// For clap: `http://host:port`, or `tcp://host:port`, as CometBFT's settings have it.
-fn rpc(url: &str) -> Result<HostPort, String> {
-    let address = ["http://", "tcp://"].iter().find_map(|scheme| url.strip_prefix(scheme));
-    let address = address.map(|rest| rest.trim_end_matches('/'));
-    let address = address.ok_or("write http://host:port, as in http://10.0.0.1:26657")?;
-    address.parse().map_err(|why: crate::config::ValueError| why.to_string())
 }
 
 /// What was found, and how the command ends if there are problems.
@@ -98,8 +90,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     if let Some(settings) = &settings {
         let (chains, watermarks) = (&settings.chains, home.watermarks());
-        let compared =
-            args.rpc.iter().map(|rpc| compare_with_chain(rpc, chains, &watermarks, now()));
+        let of_chains = chains.iter().filter_map(|chain| chain.rpc.as_ref());
+        let rpcs = args.rpc.iter().chain(of_chains.filter(|_| args.rpc.is_empty()));
+        let compared = rpcs.map(|rpc| compare_with_chain(rpc, chains, &watermarks, now()));
         report.findings.extend(compared.flatten());
     }
     report.finish(args.json)

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::history::{Explanation, Gap, Missed, Part, What};
+use crate::history::{Explanation, Gap, Heights, Missed, Part, What};
 use crate::home::Home;
 
 use super::Failure;
@@ -11,7 +11,7 @@ use super::running::{Running, RunningArgs};
 /// Explain why a vote was signed, late or missing
 ///
 /// Gathers what all cosigners that can be reached remember of a height, and begins with the verdict. Each remembers its
-/// newest 10 000 votes since its start. Asks the running node at its [ops] listen address. Times are UTC, by the clock of
+/// newest 10 000 votes. Asks the running node at its [ops] listen address. Times are UTC, by the clock of
 /// each member.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
@@ -23,7 +23,7 @@ pub(super) struct Args {
     /// The height, or height/round
     #[arg(value_name = "HEIGHT[/ROUND]", value_parser = place, required_unless_present = "missed")]
     place: Option<Place>,
-    /// List the heights for which no precommit was signed, between two for which one was
+    /// List the heights whose precommit is missing: in the blocks, where the chain has `rpc`, else between two that were signed
     #[arg(long, conflicts_with = "place")]
     missed: bool,
     /// Only this chain, if the node serves several. Needed with --json
@@ -86,10 +86,11 @@ fn place(text: &str) -> Result<Place, String> {
     Ok(Place(height, round.map(i32::from)))
 }
 
-fn gaps(Missed { since, gaps, no_answer }: &Missed) -> String {
+fn gaps(missed: &Missed) -> String {
+    let Missed { since, gaps, no_answer, compared, .. } = missed;
     let mut text = String::new();
     for Gap { from, to, outcome } in gaps {
-        let heights = if from == to { from.to_string() } else { format!("{from} to {to}") };
+        let heights = heights(&Heights { from: *from, to: *to });
         let outcome = outcome.as_deref().unwrap_or("no validator asked");
         // Writing to a String does not fail.
         let _ = writeln!(text, "{heights}  {outcome}");
@@ -98,10 +99,30 @@ fn gaps(Missed { since, gaps, no_answer }: &Missed) -> String {
         [] => writeln!(text, "no precommit is missing since height {since}"),
         _ => writeln!(text, "since height {since}; `cosigner explain HEIGHT` says more"),
     };
+    if let Some(compared) = compared {
+        let _ = writeln!(text, "compared with the blocks: {}", heights(compared));
+    }
+    for (what, all) in [
+        ("in the block as votes for no block", &missed.nil),
+        ("not in the validator set", &missed.not_in_set),
+        ("unknown, because the node has pruned them", &missed.unknown),
+    ] {
+        if !all.is_empty() {
+            let _ = writeln!(
+                text,
+                "{what}: {}",
+                all.iter().map(heights).collect::<Vec<_>>().join(", ")
+            );
+        }
+    }
     for member in no_answer {
         let _ = writeln!(text, "member {member} gave no answer, and may have signed more");
     }
     text + &remedy(no_answer)
+}
+
+fn heights(Heights { from, to }: &Heights) -> String {
+    if from == to { from.to_string() } else { format!("{from} to {to}") }
 }
 
 /// What to do about members that gave no answer.

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use crate::home::Home;
 use crate::ops::{
-    ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, ServiceKeyStatus, ServiceStatus,
-    Status, ValidatorStatus,
+    ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
+    ServiceStatus, Status, ValidatorStatus,
 };
 
 use super::Failure;
@@ -75,8 +75,16 @@ impl Display for Screen<'_> {
         for line in status.why_not_ready().lines().filter(says_what) {
             writeln!(out, "\nNOT READY  {line}")?;
         }
-        for Finding { text, remedy, .. } in status.findings_beside_links() {
-            writeln!(out, "\nWARNING  {text}: {remedy}")?;
+        let is_shown = |it: &Finding| {
+            it.is_reason_of(*node_id)
+                && status
+                    .why_not_ready()
+                    .lines()
+                    .any(|line| says_what(&line) && line.starts_with(&it.word))
+        };
+        for finding in status.findings.iter().filter(|finding| !is_shown(finding)) {
+            let level = if finding.level == Level::Problem { "PROBLEM" } else { "WARNING" };
+            writeln!(out, "\n{level}  {finding} ({})", finding.age(now().0 / 1000))?;
         }
         status.chains.iter().try_for_each(|chain| put_chain(chain, out))?;
         if let Some(service) = &status.service {
@@ -109,6 +117,9 @@ fn put_chain(chain: &ChainStatus, out: &mut Formatter<'_>) -> fmt::Result {
         write!(out, "  nonces ready {nonces}")?;
     }
     writeln!(out)?;
+    if let Some(height) = chain.compared_height {
+        writeln!(out, "  blocks compared up to {height}")?;
+    }
     if let Some(LastDenied { reason, text, height, round, step, at }) = &chain.last_denied {
         let ago = seconds_since(*at);
         writeln!(out, "  last denied {height}/{round}/{step} {ago} s ago ({reason}): {text}")?;
@@ -140,13 +151,15 @@ fn put_service(service: &ServiceStatus, out: &mut Formatter<'_>) -> fmt::Result 
 fn members(status: &Status, out: &mut Formatter<'_>) -> fmt::Result {
     let or = |number: Option<String>, none: &str| number.unwrap_or_else(|| none.to_owned());
     let leader = or(status.leader_id.map(|leader| leader.to_string()), "none");
-    writeln!(out, "leader {leader}  term {}\n", status.term)?;
+    let margin = status.margin().map(|margin| format!("  {margin}")).unwrap_or_default();
+    writeln!(out, "leader {leader}  term {}{margin}\n", status.term)?;
     writeln!(out, "{:<8}{:<28}{:<12}{:>9}{:>8}", "MEMBER", "ADDRESS", "LINK", "RTT ms", "BEHIND")?;
     for member in &status.members {
         let link = match (member.id == status.node_id, member.connected) {
             (true, _) => "this one",
             (false, true) if member.proven == Some(false) => "up, waits",
             (false, true) => "up",
+            (false, false) if member.refusal.is_some() => "refused",
             (false, false) => "down",
         };
         let rtt = or(member.rtt_ms.map(|rtt| format!("{rtt:.2}")), "-");

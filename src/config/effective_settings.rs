@@ -68,6 +68,7 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
         list.put("non_rp_extensions", chain.dialect.non_rp_extensions.to_string());
         list.put("raw_bytes", quoted(chain.dialect.raw_bytes));
         list.put("bech32_prefix", quoted(chain.bech32_prefix.as_str()));
+        list.put("rpc", chain.rpc.as_ref().map(|rpc| quoted(format!("http://{rpc}"))));
         list.table(&format!("{name}.height_jump"), said.and_then(|said| said.get("height_jump")));
         list.put("most", chain.height_jump.most.to_string());
         list.put("per_second", chain.height_jump.per_second.to_string());

@@ -1,6 +1,5 @@
 //! The chain, as a node's RPC tells it: whether the next vote would be signed.
 
-use std::net::ToSocketAddrs as _;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -9,7 +8,7 @@ use serde_json::Value;
 use super::Finding;
 use super::machine::{clock_differs, clock_offset};
 use crate::config::{ChainSettings, HostPort};
-use crate::ops::get_with_header;
+use crate::ops::get_from;
 use crate::types::{Height, UnixMillis, printable};
 use crate::watermark::{Record, list};
 
@@ -117,7 +116,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
 
 fn ask(rpc: &HostPort) -> Result<Node, String> {
     let asked = SystemTime::now();
-    let (head, body) = get_status(rpc)?;
+    let (head, body) = get_from(rpc, "/status").map_err(|why| printable(&why, MOST_TEXT))?;
     let answered = SystemTime::now();
     let body: Value = serde_json::from_str(&body).map_err(|why| why.to_string())?;
     let field = |path: &str| body.pointer(path).ok_or_else(|| format!("it has no {path}"));
@@ -136,19 +135,6 @@ fn ask(rpc: &HostPort) -> Result<Node, String> {
         catching_up: field("/result/sync_info/catching_up")?.as_bool().unwrap_or_default(),
         offset: date.and_then(|date| clock_offset(date, asked, answered)),
     })
-}
-
-/// Asks each address of the name until one answers.
-fn get_status(rpc: &HostPort) -> Result<(String, String), String> {
-    let addresses = (rpc.host(), rpc.port()).to_socket_addrs().map_err(|why| why.to_string())?;
-    let mut answer = Err("the name has no address".to_owned());
-    for address in addresses {
-        answer = get_with_header(address, &rpc.to_string(), "/status");
-        if answer.is_ok() {
-            break;
-        }
-    }
-    answer.map_err(|why| printable(&why, MOST_TEXT))
 }
 
 #[cfg(test)]

@@ -22,7 +22,7 @@ use tower::{ServiceExt as _, service_fn};
 
 use super::Finding;
 use super::machine::{clock_differs, clock_offset};
-use crate::ops::{MemberStatus, Status};
+use crate::ops::{self, MemberStatus, Status};
 use crate::peer::{client_config, other_certificate, root_cause};
 use crate::protocol::{Certificates, Identity};
 use crate::types::{CertificatePin, Cluster, Member, MemberId};
@@ -232,8 +232,17 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
     if status.ready {
         findings.push(Finding::ok(READY, "the running node is ready"));
     }
-    let besides = status.findings_beside_links();
-    findings.extend(besides.map(|it| Finding::warning(READY, &it.text, &it.remedy)));
+    // Its own reasons stand above, and links below.
+    let besides =
+        status.findings.iter().filter(|it| !it.is_reason_of(status.node_id) && !it.is_of_a_link());
+    findings.extend(besides.map(|it| {
+        // Before go-live the validator still has its old signer.
+        let is_expected = matches!(it.word.as_str(), "validator_away" | "not_in_set");
+        match it.level == ops::Level::Problem && !is_expected {
+            true => Finding::problem(READY, &it.text, &it.remedy),
+            false => Finding::warning(READY, &it.text, &it.remedy),
+        }
+    }));
     let others = || status.members.iter().filter(|member| member.id != status.node_id);
     let apart = others().filter_map(|member| {
         let theirs = member.version.as_ref().filter(|theirs| **theirs != status.version)?;
@@ -245,6 +254,9 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
     findings.extend(others().map(|member| {
         let MemberStatus { id, address, connected, rtt_ms, .. } = member;
         let who = format!("member {id} at {address}");
+        if let Some(refusal) = &member.refusal {
+            return Finding::problem(MEMBERS, &refusal.text, &refusal.remedy);
+        }
         if !connected {
             let remedy = format!("start member {id}; if it runs, its log and this node's say why");
             return Finding::problem(MEMBERS, format!("{who} is not connected"), remedy);

@@ -3,16 +3,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::explain::{MemberPart, events, precommits};
+use super::explain::{MemberPart, precommits};
 
 /// An interval is no sign of trouble unless it is longer than usual by this much, in milliseconds.
 const UNUSUAL_MS: u64 = 2000;
+/// Where heights are usually closer than this, in milliseconds, a quick one says nothing.
+const FASTEST_PACE_MS: u64 = 200;
 
 /// When validators asked for the precommits that are remembered.
 pub(super) struct Pace {
     members: BTreeMap<u16, Asked>,
-    /// The heights with a prevote; empty where prevotes are not remembered.
-    prevoted: BTreeSet<i64>,
 }
 
 /// Of one member: the clocks of two may differ.
@@ -32,16 +32,12 @@ impl Pace {
             *first = event.at.min(*first);
         }
         all.values_mut().for_each(|asked| asked.made_up = made_up(&asked.at));
-        let prevotes = events(members).filter(|(_, event)| event.step == 2);
-        Self { members: all, prevoted: prevotes.map(|(_, event)| event.height).collect() }
+        Self { members: all }
     }
 
     /// Whether this member's validator asked for a height when the chain had gone on.
-    pub(super) fn is_made_up(&self, member: u16, height: i64, is_nil: bool) -> bool {
-        // A node that follows the chain always prevotes first.
-        let has_no_prevote = !self.prevoted.is_empty() && !self.prevoted.contains(&height);
-        let is_late = |asked: &Asked| asked.made_up.contains(&height);
-        (is_nil && has_no_prevote) || self.members.get(&member).is_some_and(is_late)
+    pub(super) fn is_made_up(&self, member: u16, height: i64) -> bool {
+        self.members.get(&member).is_some_and(|asked| asked.made_up.contains(&height))
     }
 
     /// How long after the height before this one was asked for, and how long that usually takes, if it is a pause.
@@ -75,7 +71,9 @@ fn is_pause(waited: u64, usual: u64) -> bool {
 fn made_up(asked: &BTreeMap<i64, u64>) -> BTreeSet<i64> {
     let mut late = BTreeSet::new();
     // The median of all: an outage does not move it.
-    let Some(usual) = usual(asked, i64::MAX) else { return late };
+    let Some(usual) = usual(asked, i64::MAX).filter(|it| *it >= FASTEST_PACE_MS) else {
+        return late;
+    };
     for &height in asked.keys() {
         // Before the first height that is known here, the validator may have been silent.
         let is_after_pause = since_last(asked, height).is_none_or(|waited| is_pause(waited, usual));
@@ -110,6 +108,7 @@ mod tests {
         // The chain stood still, and goes on at its pace.
         assert_eq!(late(&[&second[..], &[10_000], &second].concat()), [0; 0]);
         assert_eq!(late(&[&second[..], &[200, 200], &second].concat()), [0; 0]);
+        assert_eq!(late(&[0, 1, 1, 9, 9, 9, 9]), [0; 0], "no chain is that fast");
         // It came to this member in the middle of it.
         assert_eq!(late(&[&[0, 200, 200], &second[..]].concat()), [1, 2, 3]);
     }

@@ -70,6 +70,10 @@ pub struct Answered {
     /// The vote is for no block.
     #[prost(bool, tag = "6")]
     pub nil: bool,
+    /// A precommit for no block, for whose height no prevote was asked for: the node had not followed the chain there.
+    #[prost(bool, tag = "7")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub no_prevote: bool,
 }
 
 /// How a request was coordinated.
@@ -120,8 +124,21 @@ impl Event {
         }
     }
 
-    pub(super) fn is_answered_precommit(&self) -> bool {
-        self.step == 3 && self.answered().is_some()
+    /// An answer to a precommit, or a request that was not signed. A signed prevote says nothing about the precommit.
+    pub(super) fn decides_a_vote(&self) -> bool {
+        self.answered().is_some_and(|answered| self.step == 3 || !answered.is_signed())
+    }
+
+    /// This member took part in a precommit.
+    pub(super) const fn is_written_precommit(&self) -> bool {
+        self.step == 3 && matches!(self.what, Some(What::Written(_)))
+    }
+
+    /// The same with [`Answered::no_prevote`], if it is a precommit for no block.
+    pub(super) fn without_prevote(&self) -> Option<Self> {
+        let answered = self.answered().filter(|answered| self.step == 3 && answered.nil)?;
+        let what = Some(What::Answered(Answered { no_prevote: true, ..answered.clone() }));
+        Some(Self { what, ..self.clone() })
     }
 
     /// Takes out what could control a terminal. The texts of other members are shown there.

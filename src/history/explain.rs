@@ -1,10 +1,11 @@
 //! Why a vote was signed, late or missing, from what all members remember of it.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use super::Remembered;
+use super::blocks::{Blocks, InBlock};
 use super::catch_up::Pace;
 use super::event::{Answered, Event};
 
@@ -12,6 +13,8 @@ use super::event::{Answered, Event};
 pub const BEFORE: i64 = 20;
 /// A vote that takes longer comes after CometBFT's usual timeouts.
 const LATE_MS: u64 = 1000;
+/// No node waits longer for a vote, and the chain has gone on by then.
+pub const TOO_LATE_MS: u64 = 5000;
 /// Most events of a member in an explanation. A request that fails for hours leaves thousands: the first and the last tell
 /// the story.
 const MOST_SHOWN: usize = 200;
@@ -49,36 +52,12 @@ pub struct Explanation {
     /// The round, if one was asked for.
     pub round: Option<i32>,
     /// One word: `signed`, `nil`, `late`, `asked_late`, `behind`, `never_asked`, `denied`, the reason of a failure, `not_reached`
-    /// or `forgotten`.
+    /// or `forgotten`; from the blocks also `absent` and `not_in_set`.
     pub verdict: String,
     /// The same in a sentence, with what to do.
     pub text: String,
     /// What each member did.
     pub members: Vec<MemberPart>,
-}
-
-/// The answer to `cosigner explain --missed`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Missed {
-    /// The first height with a precommit since when no member that answered has forgotten anything.
-    pub since: i64,
-    /// The heights without a precommit.
-    pub gaps: Vec<Gap>,
-    /// Members that gave no answer: they may have signed more.
-    pub no_answer: Vec<u16>,
-}
-
-/// Heights without a precommit, between two that have one.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Gap {
-    /// The first height.
-    pub from: i64,
-    /// The last height.
-    pub to: i64,
-    /// The outcome of the last request for one of them: `denied`, `failed`, `given_up`, or `late`, where the chain had gone on before
-    /// the signature; absent if no validator asked.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub outcome: Option<String>,
 }
 
 /// Explains the precommit of a height. The parts may have events of up to [`BEFORE`] heights before it and after it.
@@ -88,8 +67,9 @@ pub fn explain(
     height: i64,
     round: Option<i32>,
     mut members: Vec<MemberPart>,
+    blocks: &Blocks,
 ) -> Explanation {
-    let (verdict, text) = judge(height, round, &members, &Pace::of(&members));
+    let Verdict { word: verdict, text, .. } = Record::of(&members, blocks).judge(height, round);
     for member in &mut members {
         if let Part::Remembered(Remembered { events, .. }) = &mut member.part {
             events.retain(|event| is_of(event, height, round));
@@ -101,39 +81,7 @@ pub fn explain(
     Explanation { chain_id, height, round, verdict: verdict.to_owned(), text, members }
 }
 
-/// The gaps between the precommits that all members together remember.
-#[must_use]
-pub fn missed(members: &[MemberPart]) -> Missed {
-    let remember = members.iter().map(|member| match member.part {
-        Part::Remembered(Remembered { since, .. }) => since,
-        Part::Unreachable { .. } => 0,
-    });
-    let all_since = remember.max().unwrap_or(0);
-    let pace = Pace::of(members);
-    let mut signed = BTreeSet::new();
-    let mut failed = BTreeMap::new();
-    for (member, event, answered) in
-        precommits(members).filter(|(_, event, _)| event.at >= all_since)
-    {
-        if !answered.is_signed() {
-            failed.insert(event.height, answered.outcome.clone());
-        } else if pace.is_made_up(member, event.height, answered.nil) {
-            failed.insert(event.height, "late".to_owned());
-        } else {
-            signed.insert(event.height);
-        }
-    }
-    let gap = |(last, next): (&i64, &i64)| {
-        let (from, to) = (last.saturating_add(1), next.saturating_sub(1));
-        let outcome = || failed.range(from..=to).next_back().map(|(_, outcome)| outcome.clone());
-        (from <= to).then(|| Gap { from, to, outcome: outcome() })
-    };
-    let gaps = signed.iter().zip(signed.iter().skip(1)).filter_map(gap).collect();
-    let since = signed.first().copied().unwrap_or(0);
-    Missed { since, gaps, no_answer: silent(members) }
-}
-
-fn silent(members: &[MemberPart]) -> Vec<u16> {
+pub(super) fn silent(members: &[MemberPart]) -> Vec<u16> {
     let silent = members.iter().filter(|it| matches!(it.part, Part::Unreachable { .. }));
     silent.map(|member| member.member).collect()
 }
@@ -159,48 +107,176 @@ pub(super) fn precommits(members: &[MemberPart]) -> impl Iterator<Item = (u16, &
     precommits.filter_map(|(member, event)| Some((member, event, event.answered()?)))
 }
 
-pub(super) fn judge(
-    height: i64,
-    round: Option<i32>,
-    members: &[MemberPart],
-    pace: &Pace,
-) -> (&'static str, String) {
-    let asked = || precommits(members).filter(|(_, event, _)| is_of(event, height, round));
-    // Without a given round the last one counts: a block is committed in it.
-    let last = asked().map(|(_, event, _)| event.round).max();
-    let asked = || asked().filter(|(_, event, _)| Some(event.round) == last);
-    let signed = asked().filter(|(_, _, answered)| answered.is_signed());
-    let Some((member, event, answered)) = signed.min_by_key(|(_, event, _)| event.at) else {
-        return match asked().max_by_key(|(_, event, _)| event.at) {
-            Some((member, _, answered)) => refused("precommit", member, answered),
-            None => not_asked(height, members),
+/// An answer to a validator, with the member that gave it.
+pub(super) type Answer<'m> = (u16, &'m Event, &'m Answered);
+
+/// All that is known of some heights of a chain.
+pub(super) struct Record<'m> {
+    members: &'m [MemberPart],
+    blocks: &'m Blocks,
+    pace: Pace,
+    /// By height: the answers to precommits, and the requests that failed.
+    pub(super) answers: BTreeMap<i64, Vec<Answer<'m>>>,
+}
+
+/// What became of a vote.
+pub(super) struct Verdict {
+    pub(super) word: &'static str,
+    pub(super) text: String,
+    pub(super) is_missed: bool,
+}
+
+/// A precommit that was signed.
+pub(super) struct Signed<'m> {
+    member: u16,
+    pub(super) answered: &'m Answered,
+    /// Since the first request of its round that failed, in milliseconds.
+    waited: u64,
+    /// Why that one failed.
+    why: &'m str,
+    /// The chain had gone on before the validator asked.
+    is_made_up: bool,
+}
+
+impl Signed<'_> {
+    /// Whether it can be in the block.
+    pub(super) const fn is_in_time(&self) -> bool {
+        self.waited < TOO_LATE_MS && !self.is_made_up
+    }
+}
+
+impl<'m> Record<'m> {
+    pub(super) fn of(members: &'m [MemberPart], blocks: &'m Blocks) -> Self {
+        let mut answers: BTreeMap<i64, Vec<Answer<'m>>> = BTreeMap::new();
+        for (member, event) in events(members).filter(|(_, event)| event.decides_a_vote()) {
+            let answer = event.answered().map(|answered| (member, event, answered));
+            answers.entry(event.height).or_default().extend(answer);
+        }
+        Self { members, blocks, pace: Pace::of(members), answers }
+    }
+
+    /// The answers of a round. Without a given one, the last one with a precommit counts: a block is committed in it.
+    fn of_round(
+        &self,
+        height: i64,
+        round: Option<i32>,
+    ) -> impl Iterator<Item = Answer<'m>> + Clone {
+        let all = self.answers.get(&height).into_iter().flatten().copied();
+        let precommits = all.clone().filter(|(_, event, _)| event.step == 3);
+        let round = round.or_else(|| precommits.map(|(_, event, _)| event.round).max());
+        all.filter(move |(_, event, _)| Some(event.round) == round)
+    }
+
+    /// The precommit of a height, if one was signed.
+    pub(super) fn signed(&self, height: i64, round: Option<i32>) -> Option<Signed<'m>> {
+        let answers = self.of_round(height, round);
+        let signed = answers.clone().filter(|(_, _, answered)| answered.is_signed());
+        let (member, event, answered) = signed.min_by_key(|(_, event, _)| event.at)?;
+        // The validator may have asked in vain before, also for its prevote.
+        let here = answers.filter(|(at, _, it)| *at == member && it.outcome != "denied");
+        let (_, first, failure) = here.min_by_key(|(_, event, _)| event.at)?;
+        let waited =
+            event.at.saturating_sub(first.at).saturating_add((answered.took_us / 1000).into());
+        // A node that follows the chain always prevotes first.
+        let is_made_up = answered.no_prevote || self.pace.is_made_up(member, height);
+        Some(Signed { member, answered, waited, why: &failure.why, is_made_up })
+    }
+
+    /// Where the block is known, it decides whether the vote is missed, and the members tell why.
+    pub(super) fn judge(&self, height: i64, round: Option<i32>) -> Verdict {
+        let signed = self.signed(height, round);
+        let (word, text) = match &signed {
+            Some(signed) => self.judge_signed(height, signed),
+            None => self.judge_unsigned(height, round),
         };
-    };
-    let took = ms(answered.took_us);
-    let in_time = format!("member {member} answered its validator after {took} ms");
-    // The validator may have asked in vain before.
-    let first = asked().filter(|(at, _, _)| *at == member).min_by_key(|(_, event, _)| event.at);
-    let waited = first.map_or(0, |(_, first, _)| event.at.saturating_sub(first.at));
-    let waited = waited.saturating_add(u64::from(answered.took_us / 1000));
-    if waited > LATE_MS {
-        let why = first.map(|(_, _, first)| first.why.as_str()).filter(|why| !why.is_empty());
-        let why = why.map(|why| format!(": {why}")).unwrap_or_default();
-        return ("late", format!("signed only {} after the first request{why}", seconds(waited)));
+        let is_unknown = matches!(word, "forgotten" | "not_reached");
+        let is_missed = signed.as_ref().map_or(!is_unknown, |signed| !signed.is_in_time());
+        let in_block = if round.is_none() { self.blocks.at(height) } else { InBlock::Unknown };
+        let (word, text, is_missed) = match in_block {
+            InBlock::Unknown => (word, text, is_missed),
+            InBlock::NotInSet => ("not_in_set", NOT_IN_SET.to_owned(), false),
+            InBlock::Absent if is_missed => (word, format!("not in the block: {text}"), true),
+            InBlock::Absent => ("absent", self.absent(height, signed.as_ref(), &text), true),
+            InBlock::Commit | InBlock::Nil if signed.is_some() && word != "behind" => {
+                (word, format!("{text}. It is in the block"), false)
+            }
+            InBlock::Commit => ("signed", in_block_anyway(word), false),
+            InBlock::Nil => ("nil", "the block has it as a vote for no block".to_owned(), false),
+        };
+        Verdict { word, text, is_missed }
     }
-    if pace.is_made_up(member, height, answered.nil) {
-        let text = "the chain had gone on before the validator asked for this vote: its node was behind the chain, and made up for it";
-        return ("behind", format!("{text}{}", outage(height, members)));
+
+    fn judge_signed(&self, height: i64, signed: &Signed<'_>) -> (&'static str, String) {
+        let Signed { member, answered, waited, why, is_made_up } = *signed;
+        let took = ms(answered.took_us);
+        if waited > LATE_MS {
+            let why = if why.is_empty() { String::new() } else { format!(": {why}") };
+            return (
+                "late",
+                format!("signed only {} after the first request{why}", seconds(waited)),
+            );
+        }
+        if is_made_up {
+            let text = "the chain had gone on before the validator asked for this vote: its node was behind the chain, and made up for it";
+            let cause = outage(height, self.members);
+            let cause = cause.as_deref().unwrap_or("No request had failed before: look at the log of the node, and at whether it had a cosigner");
+            return ("behind", format!("{text}. {cause}"));
+        }
+        if answered.nil {
+            // A node that has waited for its signer is late for the next proposals.
+            let before = self.signed(height.saturating_sub(1), None);
+            let was_served = before.is_some_and(|it| it.member == member && it.is_in_time());
+            let cause = match outage(height, self.members) {
+                Some(cause) => cause,
+                None if was_served => "The cause is the network of the node or the proposer, not the signer".to_owned(),
+                None => "The node may have waited for a cosigner before: see the heights before this one".to_owned(),
+            };
+            let text = format!(
+                "signed for no block by member {member}, after {took} ms: the validator had seen no complete proposal with enough \
+                 prevotes in time. {cause}"
+            );
+            return ("nil", text);
+        }
+        let in_time = format!("member {member} answered its validator after {took} ms");
+        match lateness(self.pace.pause(member, height)) {
+            Some(late) => ("asked_late", format!("{late}; then {in_time}")),
+            None => ("signed", format!("signed in time: {in_time}")),
+        }
     }
-    if answered.nil {
-        let text = format!(
-            "signed for no block by member {member}, after {took} ms: the validator had seen no complete proposal \
-             with enough prevotes in time. The cause is the network of the node or the proposer, not the signer"
+
+    fn judge_unsigned(&self, height: i64, round: Option<i32>) -> (&'static str, String) {
+        let precommits = self.of_round(height, round).filter(|(_, event, _)| event.step == 3);
+        match precommits.max_by_key(|(_, event, _)| event.at) {
+            Some((member, _, answered)) => refused("precommit", member, answered),
+            None => not_asked(height, self.members),
+        }
+    }
+
+    /// The block lacks a vote of which the members know nothing bad.
+    fn absent(&self, height: i64, signed: Option<&Signed<'_>>, text: &str) -> String {
+        let cause = outage(height, self.members);
+        let Some(Signed { member, answered, .. }) = signed else {
+            let cause = cause.map(|cause| format!(". {cause}")).unwrap_or_default();
+            return format!("not in the block, and {text}{cause}");
+        };
+        let cause = cause.as_deref().unwrap_or(
+            "The node asked when the chain had gone on, or its vote did not reach the proposer: look at its log and its peers",
         );
-        return ("nil", text);
+        let took = ms(answered.took_us);
+        format!(
+            "not in the block, though member {member} answered its validator after {took} ms. {cause}"
+        )
     }
-    match lateness(pace.pause(member, height)) {
-        Some(late) => ("asked_late", format!("{late}; then {in_time}")),
-        None => ("signed", format!("signed in time: {in_time}")),
+}
+
+const NOT_IN_SET: &str = "the validator was not in the validator set, because it was jailed or not bonded: no vote was due";
+
+/// The block has a vote that the members took for missed, or do not know.
+fn in_block_anyway(word: &str) -> String {
+    match word {
+        "behind" | "forgotten" | "not_reached" => "it is in the block".to_owned(),
+        _ => "it is in the block, though no member remembers that it was signed here: make sure that no other signer has this key"
+            .to_owned(),
     }
 }
 
@@ -268,15 +344,9 @@ fn not_asked(height: i64, members: &[MemberPart]) -> (&'static str, String) {
                     or gives no answer now";
         return ("forgotten", format!("{text}{away}"));
     }
-    // A signed vote is remembered by every member that took part: by two at least, unless there is only one.
     let before = events(members).filter(|(_, event)| event.height < height);
     let before = before.map(|(_, event)| event.at).max();
-    let has_forgotten = |member: &&MemberPart| match &member.part {
-        Part::Remembered(Remembered { since, .. }) => before.is_some_and(|before| *since > before),
-        Part::Unreachable { .. } => true,
-    };
-    let incomplete = members.iter().filter(has_forgotten).count();
-    if !has_prevote && incomplete >= members.len().min(2) {
+    if !has_prevote && may_be_forgotten(members, before) {
         let text = "no member remembers this vote, and those that may have signed it were restarted since, or give no \
                     answer now";
         return ("forgotten", format!("{text}{away}"));
@@ -291,15 +361,23 @@ fn not_asked(height: i64, members: &[MemberPart]) -> (&'static str, String) {
     ("never_asked", format!("{text}{away}"))
 }
 
+/// Whether a vote can have been signed after this time that no member remembers. Every member that took part remembers it: two at
+/// least, unless there is only one.
+pub(super) fn may_be_forgotten(members: &[MemberPart], after: Option<u64>) -> bool {
+    let has_forgotten = |member: &&MemberPart| match &member.part {
+        Part::Remembered(Remembered { since, .. }) => after.is_some_and(|after| *since > after),
+        Part::Unreachable { .. } => true,
+    };
+    members.iter().filter(has_forgotten).count() >= members.len().min(2)
+}
+
 /// What the node had waited for: the last request that failed before it went on.
-fn outage(height: i64, members: &[MemberPart]) -> String {
+fn outage(height: i64, members: &[MemberPart]) -> Option<String> {
     let answers = events(members).filter_map(|(_, event)| Some((event, event.answered()?)));
     let failed = answers.filter(|(event, it)| event.height <= height && !it.is_signed());
-    let Some((event, answered)) = failed.max_by_key(|(event, _)| event.at) else {
-        return ". The cause is the node or its network, not the signer".to_owned();
-    };
+    let (event, answered) = failed.max_by_key(|(event, _)| event.at)?;
     let kind = if event.step == 2 { "prevote" } else { "precommit" };
-    format!(". The {kind} of height {} had failed before: {}", event.height, answered.why)
+    Some(format!("The {kind} of height {} had failed before: {}", event.height, answered.why))
 }
 
 /// Whether the validator asked much later than its votes are usually apart, though it was not behind.
@@ -319,12 +397,13 @@ fn ms(micros: u32) -> String {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
+    use super::super::blocks::tests::blocks;
     use super::super::event::What;
     use super::super::event::tests::answered;
     use super::*;
 
-    fn part(member: u16, events: Vec<Event>) -> MemberPart {
+    pub(in crate::history) fn part(member: u16, events: Vec<Event>) -> MemberPart {
         MemberPart { member, part: Part::Remembered(Remembered::of(events, 3000)) }
     }
 
@@ -335,11 +414,11 @@ mod tests {
     }
 
     fn verdict(height: i64, members: Vec<MemberPart>) -> (String, String) {
-        let explanation = explain("c".to_owned(), height, None, members);
+        let explanation = explain("c".to_owned(), height, None, members, &Blocks::default());
         (explanation.verdict, explanation.text)
     }
 
-    fn signed(heights: impl Iterator<Item = i64>) -> Vec<Event> {
+    pub(in crate::history) fn signed(heights: impl Iterator<Item = i64>) -> Vec<Event> {
         heights.map(|height| answered(height, 3, "signed")).collect()
     }
 
@@ -439,16 +518,42 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_counts_only_where_all_remember_and_no_member_has_signed() {
-        let (one, two) = (signed([1, 2, 6].into_iter()), signed([3, 9].into_iter()));
-        let failed = answered(8, 3, "failed");
-        let away = Part::Unreachable { unreachable: "no route".to_owned() };
-        let away = MemberPart { member: 3, part: away };
-        let missed = missed(&[part(1, one), part(2, [two, vec![failed]].concat()), away]);
-        let gap =
-            |from, to, outcome: Option<&str>| Gap { from, to, outcome: outcome.map(str::to_owned) };
-        assert_eq!(missed.gaps, [gap(4, 5, None), gap(7, 8, Some("failed"))]);
-        assert_eq!((missed.since, missed.no_answer), (3, vec![3]));
+    fn a_vote_is_missed_if_the_node_has_waited_five_seconds_for_it_or_its_prevote() {
+        let is_missed = |step: u32, waited: u64| {
+            let signed = Event { at: 5000 + waited, ..answered(5, 3, "signed") };
+            let members = [part(1, vec![answered(5, step, "failed"), signed])];
+            Record::of(&members, &Blocks::default()).judge(5, None).is_missed
+        };
+        assert_eq!(
+            [is_missed(3, 4000), is_missed(3, 5000), is_missed(2, 5000)],
+            [false, true, true]
+        );
+    }
+
+    #[test]
+    fn the_block_decides_whether_a_vote_is_missed_and_the_members_tell_why() {
+        let failed = change(answered(4, 3, "failed"), |it| it.reason = "no_quorum".to_owned());
+        let behind = change(answered(7, 3, "signed"), |it| it.no_prevote = true);
+        let members = [part(1, [signed(1..=3), vec![failed, behind], signed(8..=9)].concat())];
+        let blocks = blocks(1, "?caa-cnana");
+        let record = Record::of(&members, &blocks);
+        let expected = [
+            ("signed", false, "signed in time"),
+            ("signed", false, "It is in the block"),
+            ("absent", true, "did not reach the proposer"),
+            ("no_quorum", true, "not in the block: precommit not signed"),
+            ("not_in_set", false, "jailed"),
+            ("signed", false, "no other signer"),
+            ("nil", false, "for no block"),
+            ("absent", true, "height 4 had failed before"),
+            ("signed", false, "It is in the block"),
+            ("absent", true, "the newest height with a vote is 9"),
+        ];
+        for (height, (word, is_missed, says)) in (1..).zip(expected) {
+            let it = record.judge(height, None);
+            assert_eq!((it.word, it.is_missed), (word, is_missed), "{height}: {}", it.text);
+            assert!(it.text.contains(says), "{height}: {}", it.text);
+        }
     }
 
     #[test]
@@ -460,6 +565,6 @@ mod tests {
         for height in [i64::MIN, 5, i64::MAX] {
             let _ = verdict(height, vec![part(1, events.clone())]);
         }
-        assert_eq!(missed(&[part(1, events)]).gaps.len(), 2);
+        assert_eq!(super::super::missed(&[part(1, events)], &Blocks::default()).gaps.len(), 2);
     }
 }

@@ -1,13 +1,13 @@
 //! The precommits of the newest heights, in little memory, for a strip that is read at a glance.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::mem::discriminant;
 
 use serde::{Deserialize, Serialize};
 
-use super::catch_up::Pace;
+use super::blocks::Blocks;
 use super::event::{Answered, Event, What, Written};
-use super::explain::{MemberPart, events, judge, precommits};
+use super::explain::{MemberPart, Record, Verdict, events};
 
 /// Most heights in a strip.
 const HEIGHTS: i64 = 100;
@@ -31,13 +31,14 @@ pub struct Vote {
     pub at: Option<u64>,
     /// From the request to the signature, in microseconds.
     pub took_us: Option<u32>,
+    /// Whether it is missing in its block, as far as that is known.
+    pub missed: bool,
 }
 
 impl Newest {
     pub(super) fn push(&mut self, event: &Event) {
         let what = match &event.what {
-            // A signed prevote says nothing about the precommit.
-            Some(What::Answered(answered)) if event.step == 3 || !answered.is_signed() => {
+            Some(What::Answered(answered)) if event.decides_a_vote() => {
                 What::Answered(Answered { why: String::new(), ..answered.clone() })
             }
             Some(What::Coordinated(_) | What::Written(_)) if event.step == 3 => {
@@ -68,22 +69,26 @@ impl Newest {
     }
 }
 
-/// The newest heights of a chain, from what [`super::History::newest`] gives at each member.
+/// The newest heights of a chain, from what [`super::History::newest`] gives at each member, and from the blocks.
 #[must_use]
-pub fn strip(members: &[MemberPart]) -> Vec<Vote> {
-    let events = || events(members).map(|(_, event)| event);
-    // A denied height may be far from where the chain is.
-    let is_denied = |it: &&Event| it.answered().is_some_and(|it| it.outcome == "denied");
-    let reached = || events().filter(|it| !is_denied(it)).map(|it| it.height);
-    let Some((oldest, newest)) = reached().min().zip(reached().max()) else { return Vec::new() };
-    let pace = Pace::of(members);
+pub fn strip(members: &[MemberPart], blocks: &Blocks) -> Vec<Vote> {
+    let mut heard: BTreeMap<i64, u64> = BTreeMap::new();
+    let mut reached = Vec::from_iter(blocks.compared().into_iter().flat_map(|it| [it.from, it.to]));
+    for (_, event) in events(members) {
+        heard.entry(event.height).and_modify(|at| *at = event.at.min(*at)).or_insert(event.at);
+        // A denied height may be far from where the chain is.
+        if event.answered().is_none_or(|answered| answered.outcome != "denied") {
+            reached.push(event.height);
+        }
+    }
+    let Some((&oldest, &newest)) = reached.iter().min().zip(reached.iter().max()) else {
+        return Vec::new();
+    };
+    let record = Record::of(members, blocks);
     let vote = |height: i64| {
-        let answers = || precommits(members).filter(|(_, event, _)| event.height == height);
-        let signed = answers().filter(|(_, _, answered)| answered.is_signed());
-        let signed = signed.min_by_key(|(_, event, _)| event.at);
-        let at = events().filter(|event| event.height == height).map(|event| event.at).min();
-        let verdict = judge(height, None, members, &pace).0.to_owned();
-        Vote { height, verdict, at, took_us: signed.map(|(_, _, it)| it.took_us) }
+        let Verdict { word, is_missed: missed, .. } = record.judge(height, None);
+        let took_us = record.signed(height, None).map(|signed| signed.answered.took_us);
+        Vote { height, verdict: word.to_owned(), at: heard.get(&height).copied(), took_us, missed }
     };
     let first = oldest.max(newest.saturating_sub(HEIGHTS - 1));
     (first..=newest).map(vote).collect()
@@ -100,6 +105,18 @@ mod tests {
         let mut newest = Newest::default();
         events.iter().for_each(|event| newest.push(event));
         MemberPart { member, part: Part::Remembered(Remembered::of(newest.events(), 0)) }
+    }
+
+    fn strip(members: &[MemberPart]) -> Vec<Vote> {
+        super::strip(members, &Blocks::default())
+    }
+
+    #[test]
+    fn blocks_that_come_while_no_validator_asks_are_missed_votes() {
+        let members = [of(1, &[answered(3, 3, "signed")])];
+        let strip = super::strip(&members, &super::super::blocks::tests::blocks(3, "caa"));
+        let missed: Vec<i64> = strip.iter().filter(|it| it.missed).map(|it| it.height).collect();
+        assert_eq!(missed, [4, 5]);
     }
 
     fn words(members: &[MemberPart]) -> Vec<(i64, String)> {

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 
+use super::block_check::BlockCheck;
 use super::engine_thread::{now, wall};
 use super::error::NodeError;
 use super::event;
@@ -22,7 +23,7 @@ use crate::types::{ChainId, Cluster, Hrs, MemberId, PublicKey, Threshold};
 use crate::watermark::{FileError, ReadFile, Record, WatermarkFile, Watermarked, file_name};
 
 /// What `/status` and the validators' connections need to know about a chain's key.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 pub(super) struct KeyFacts {
     pub(super) public_key: PublicKey,
     /// How many shares or grants a signature needed at the start, and of how many members.
@@ -36,6 +37,10 @@ pub(super) struct KeyFacts {
     pub(super) prefix: Bech32Prefix,
     /// How long its watermark writes took.
     pub(super) writes: SharedDurations,
+    /// The settings that all members should have alike.
+    pub(super) settings: BTreeMap<String, String>,
+    /// `None` without `rpc`.
+    pub(super) block_check: Option<BlockCheck>,
 }
 
 impl KeyFacts {
@@ -127,6 +132,8 @@ impl ChainParts {
         // What is shown in `/status`.
         let writes = SharedDurations::default();
         let facts = KeyFacts {
+            settings: settings.alike_on_all(),
+            block_check: settings.rpc.map(|rpc| BlockCheck::new(chain.clone(), &public_key, rpc)),
             public_key,
             first_threshold: key.threshold,
             backend,

@@ -88,6 +88,8 @@ mod tests {
 
     fn chains(is_whole: bool) -> BTreeMap<ChainId, KeyFacts> {
         let facts = KeyFacts {
+            settings: BTreeMap::new(),
+            block_check: None,
             public_key: PublicKey::ed25519([7; 32]),
             first_threshold: Threshold::new(2, 3).unwrap(),
             backend: "threshold",

@@ -1,6 +1,5 @@
 //! Asks all members what they remember of some heights, or how they are now.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,8 +10,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot};
 
 use super::present::Questions;
 use crate::history::{
-    BEFORE, Event, Explanation, History, MemberPart, Missed, NewestVotes, Part, Present, Question,
-    Remembered, explain, missed,
+    BEFORE, Event, Explanation, History, MemberPart, Missed, Part, Present, Question, Remembered,
+    explain, missed,
 };
 use crate::peer::{RaftCallError, RaftChannels, fields};
 use crate::types::{ChainId, MemberId};
@@ -24,7 +23,7 @@ const DEADLINE: Duration = Duration::from_secs(1);
 const READERS: usize = 2;
 
 /// Most fields in the answer of a member: what 10 000 votes need, and a limit on the memory that an answer takes.
-const MOST_FIELDS: usize = 200_000;
+const MOST_FIELDS: usize = 300_000;
 
 /// The history of this node and how it is now, for other members and for operators.
 #[derive(Clone)]
@@ -32,7 +31,7 @@ pub(super) struct Memory {
     history: History,
     turns: Arc<Semaphore>,
     background: Handle,
-    present: mpsc::Sender<oneshot::Sender<Vec<u8>>>,
+    present: mpsc::Sender<(bool, oneshot::Sender<Vec<u8>>)>,
 }
 
 impl Memory {
@@ -44,16 +43,16 @@ impl Memory {
     }
 
     /// How this node is now: a [`Present`]. Empty while it starts or stops.
-    pub(super) async fn present(&self) -> Vec<u8> {
+    pub(super) async fn present(&self, only_recent: bool) -> Vec<u8> {
         let (reply, present) = oneshot::channel();
-        if self.present.send(reply).await.is_err() {
+        if self.present.send((only_recent, reply)).await.is_err() {
             return Vec::new();
         }
         present.await.unwrap_or_default()
     }
 
-    pub(super) fn newest_votes(&self) -> Vec<NewestVotes> {
-        self.history.newest()
+    pub(super) const fn history(&self) -> &History {
+        &self.history
     }
 
     pub(super) async fn answer(&self, question: Question) -> Remembered {
@@ -89,11 +88,11 @@ impl Explainer {
     ) -> Explanation {
         let (from, to) = (height.saturating_sub(BEFORE), height.saturating_add(BEFORE));
         let members = self.ask(chain, from, to, false).await;
-        explain(chain.to_string(), height, round, members)
+        explain(chain.to_string(), height, round, members, &self.memory.history.blocks(chain))
     }
 
     pub(super) async fn missed(&self, chain: &ChainId) -> Missed {
-        missed(&self.ask(chain, 0, i64::MAX, true).await)
+        missed(&self.ask(chain, 0, i64::MAX, true).await, &self.memory.history.blocks(chain))
     }
 
     async fn ask(
@@ -104,7 +103,7 @@ impl Explainer {
         only_precommits: bool,
     ) -> Vec<MemberPart> {
         let chain = chain.to_string();
-        let question = Question { chain, from, to, only_precommits, present: false };
+        let question = Question { chain, from, to, only_precommits, ..Question::default() };
         let own = Part::Remembered(self.memory.answer(question.clone()).await);
         let own = MemberPart { member: self.me.get(), part: own };
         let part = |(member, answer): (MemberId, Result<Vec<u8>, _>)| {
@@ -121,21 +120,24 @@ impl Explainer {
         members
     }
 
-    /// How all members are now.
-    pub(super) async fn present(&self) -> BTreeMap<MemberId, Result<Present, String>> {
-        let question = Question { present: true, ..Question::default() };
-        let (own, others) = tokio::join!(self.memory.present(), self.ask_others(&question));
-        let read = |answer: Vec<u8>| {
-            // Its events are a level deeper than those of a history.
-            if fields(&answer, 4) > MOST_FIELDS {
-                return Err("its answer is too long".to_owned());
-            }
-            Present::decode(answer.as_slice()).map_err(|why| why.to_string())
-        };
-        let others =
-            others.into_iter().map(|(id, answer)| (id, answer.map_err(|it| it.to_string())));
-        let answers = others.chain([(self.me, Ok(own))]);
-        answers.map(|(member, answer)| (member, answer.and_then(read))).collect()
+    /// How another member is now. With its `earlier` answer, it is asked only for recent votes.
+    pub(super) async fn present_of(
+        channels: &RaftChannels,
+        to: MemberId,
+        earlier: Option<Present>,
+    ) -> Result<Present, RaftCallError> {
+        // A member that starts has told no votes yet.
+        let earlier = earlier.filter(|earlier| !earlier.status.is_empty());
+        let question =
+            Question { present: true, only_recent: earlier.is_some(), ..Question::default() };
+        let answer = channels.remembered(to, question.encode_to_vec(), DEADLINE).await?;
+        // Its events are a level deeper than those of a history.
+        let present = Some(answer).filter(|answer| fields(answer, 4) <= MOST_FIELDS);
+        let present = present.and_then(|answer| Present::decode(answer.as_slice()).ok());
+        let reason = "its answer is too long, or malformed".to_owned();
+        let mut present = present.ok_or(RaftCallError::Refused { to, reason })?;
+        present.complete(earlier.unwrap_or_default());
+        Ok(present)
     }
 
     async fn ask_others(

@@ -1,4 +1,4 @@
-//! How this member is now, for the pages of all members.
+//! How this member is now, for the other members, and what their answers mean.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -9,10 +9,12 @@ use tokio::time::timeout;
 
 use super::engine_thread::wall;
 use super::status_source::StatusSource;
-use crate::history::{MemberPart, NewestVotes, Part, Present, Remembered, strip};
-use crate::ops::{Source as _, Status, View};
-use crate::types::{ChainId, MemberId};
+use crate::history::{History, MemberPart, NewestVotes, Part, Present, Remembered, Vote, strip};
+use crate::ops::Status;
+use crate::types::{ChainId, MemberId, UnixMillis};
 
+/// A member that asks each second gets only the votes of this time.
+pub(super) const RECENT: Duration = Duration::from_secs(10);
 /// How old an answer may be: however many members ask, and however often, the signing engine is asked twice a second.
 const FRESH: Duration = Duration::from_millis(500);
 /// Shorter than the members that ask wait for an answer.
@@ -20,58 +22,68 @@ const ENGINE_TIMEOUT: Duration = Duration::from_millis(800);
 /// Longest status of another member, in bytes: many times what 100 chains need.
 const MOST_STATUS_BYTES: usize = 512 * 1024;
 
-/// Questions of this member and the others. The answer is a [`Present`], encoded here and not by the signing thread.
-pub(super) type Questions = mpsc::Receiver<oneshot::Sender<Vec<u8>>>;
+/// Questions of the other members, and whether they want only recent votes. The answer is a [`Present`], encoded here and not by
+/// the signing thread.
+pub(super) type Questions = mpsc::Receiver<(bool, oneshot::Sender<Vec<u8>>)>;
 
 /// Answers one question after the other.
 pub(super) async fn answer(mut questions: Questions, source: StatusSource) {
-    let mut last: Option<(Instant, Vec<u8>)> = None;
-    while let Some(reply) = questions.recv().await {
+    let mut last: Option<(Instant, Present)> = None;
+    while let Some((only_recent, reply)) = questions.recv().await {
         let (at, present) = match last.take().filter(|(at, _)| at.elapsed() < FRESH) {
             Some(last) => last,
             None => {
-                let status = timeout(ENGINE_TIMEOUT, source.status()).await.ok().flatten();
-                let status = status.and_then(|status| serde_json::to_string(&status).ok());
-                let status = status.unwrap_or_default();
-                let chains = source.explainer.memory.newest_votes();
-                let present = Present { status, chains };
-                (Instant::now(), present.encode_to_vec())
+                let engine = timeout(ENGINE_TIMEOUT, source.engine_status()).await.ok().flatten();
+                let status =
+                    engine.and_then(|it| serde_json::to_string(&source.assemble(&it)).ok());
+                let chains = source.explainer.memory.history().newest();
+                (
+                    Instant::now(),
+                    Present { status: status.unwrap_or_default(), chains, recent_from: 0 },
+                )
             }
         };
+        let from = UnixMillis(wall().0.saturating_sub(RECENT.as_secs() * 1000));
+        let answer = if only_recent {
+            present.recent(from).encode_to_vec()
+        } else {
+            present.encode_to_vec()
+        };
         // The member may have stopped waiting.
-        let _ = reply.send(present.clone());
+        let _ = reply.send(answer);
         last = Some((at, present));
     }
 }
 
-/// Puts together what the members have answered, which may be anything.
-pub(super) fn view(
+/// The newest votes of each chain, from this member and from what the others have answered, which may be anything. What they
+/// know of the blocks is taken over.
+pub(super) fn strips(
     me: MemberId,
-    chains: &[ChainId],
-    members: BTreeMap<MemberId, Result<Present, String>>,
-) -> View {
-    let votes = |chain: &ChainId| {
-        let part = |(member, answer): (&MemberId, &Result<Present, String>)| {
+    history: &History,
+    others: &BTreeMap<MemberId, Result<Present, String>>,
+) -> BTreeMap<String, Vec<Vote>> {
+    let remembered = |it: NewestVotes| Part::Remembered(Remembered::of(it.events, it.since));
+    let votes = |own: NewestVotes| {
+        let chain = ChainId::new(&own.chain).ok()?;
+        let mut members = vec![MemberPart { member: me.get(), part: remembered(own) }];
+        for (member, answer) in others {
             let part = match answer {
                 Ok(present) => {
-                    let of = present.chains.iter().find(|it| it.chain == chain.as_str());
-                    let NewestVotes { events, since, .. } = of.cloned().unwrap_or_default();
-                    Part::Remembered(Remembered::of(events, since))
+                    let told = present.chains.iter().find(|it| it.chain == chain.as_str());
+                    let told = told.cloned().unwrap_or_default();
+                    history.change_blocks(&chain, |blocks| blocks.merge(&told.blocks));
+                    remembered(told)
                 }
                 Err(why) => Part::Unreachable { unreachable: why.clone() },
             };
-            MemberPart { member: member.get(), part }
-        };
-        (chain.to_string(), strip(&members.iter().map(part).collect::<Vec<_>>()))
+            members.push(MemberPart { member: member.get(), part });
+        }
+        Some((chain.to_string(), strip(&members, &history.blocks(&chain))))
     };
-    let votes = chains.iter().map(votes).collect();
-    let status = |(member, answer): (MemberId, Result<Present, String>)| {
-        (member, answer.and_then(|present| status_of(member, &present.status)))
-    };
-    View { me, now: wall(), members: members.into_iter().map(status).collect(), votes }
+    history.newest().into_iter().filter_map(votes).collect()
 }
 
-fn status_of(member: MemberId, status: &str) -> Result<Status, String> {
+pub(super) fn status_of(member: MemberId, status: &str) -> Result<Status, String> {
     if status.is_empty() {
         return Err("its signing engine does not answer, or its release cannot tell".to_owned());
     }
@@ -91,11 +103,9 @@ mod tests {
     #[test]
     fn what_a_member_cannot_tell_leaves_a_gap() {
         let [one, two, three] = [1, 2, 3].map(|id| MemberId::new(id).unwrap());
-        let odd = Present { status: "{}".to_owned(), chains: Vec::new() };
-        let answers = [(one, Ok(Present::default())), (two, Ok(odd)), (three, Err("no".into()))];
-        let chain = ChainId::new("c").unwrap();
-        let view = view(one, &[chain], BTreeMap::from(answers));
-        assert!(view.members.values().all(Result::is_err));
-        assert_eq!(view.votes["c"], []);
+        assert!(status_of(two, "").is_err() && status_of(two, "{}").is_err());
+        let history = History::new([&ChainId::new("c").unwrap()], UnixMillis(1), &[]);
+        let answers = [(two, Ok(Present::default())), (three, Err("no".into()))];
+        assert_eq!(strips(one, &history, &answers.into())["c"], []);
     }
 }

@@ -59,7 +59,7 @@ impl RaftHandler for Incoming {
             return Vec::new();
         }
         match Question::decode(question.as_slice()) {
-            Ok(question) if question.present => self.memory.present().await,
+            Ok(question) if question.present => self.memory.present(question.only_recent).await,
             Ok(question) => self.memory.answer(question).await.encode_to_vec(),
             Err(_) => Vec::new(),
         }

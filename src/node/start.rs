@@ -35,6 +35,7 @@ use super::kept_history::KeptHistory;
 use super::listen;
 use super::lone_disk::leave_out;
 use super::member_keeper::MemberKeeper;
+use super::observer::{Observed, Observer};
 use super::present::{self, Questions};
 use super::raft_transport::Incoming;
 use super::service::RunningService;
@@ -98,6 +99,8 @@ struct Node {
     stop: watch::Sender<bool>,
     started: UnixMillis,
     explainer: Explainer,
+    /// What `noise://` validators know this signer by.
+    peer_id: Option<String>,
 }
 
 /// What others are told of the keys whose chains this node does not serve.
@@ -187,7 +190,6 @@ impl Node {
         let control = Control::new();
 
         // This decides whether the incarnation stays or a new one begins.
-        let watermarks = home.watermarks();
         let (places, found) =
             look_at_disk(&home, settings.node.as_ref(), membership.as_ref(), &chains)?;
         let unserved = found.unserved_files(membership.as_ref());
@@ -197,7 +199,7 @@ impl Node {
         let mut place = Place::of(membership, found, &raft, &memory)?;
         place.leave_out(unserved, &home)?;
         // Start the threads that block: watermark writers, whole keys, incarnations.
-        let me = place.options.me;
+        let (me, watermarks) = (place.options.me, home.watermarks());
         let mut parts = ChainParts { history: history.clone(), ..ChainParts::default() };
         for (chain, loaded) in chains {
             parts.add(me, place.listed().as_deref(), chain, loaded, &watermarks, &events)?;
@@ -223,7 +225,8 @@ impl Node {
         let thread = EngineThread::new(engine, threads, deferred_work, control.clone());
         let raft_generations = thread.raft_generations();
         let (cluster, chains, started) = (place.cluster, Arc::new(parts.facts), wall());
-        let node = Self { me, cluster, chains, control, events, stop, started, explainer };
+        let peer_id = noise_identity.as_ref().map(|it| it.peer_id().to_string());
+        let node = Self { me, cluster, chains, control, events, stop, started, explainer, peer_id };
         // Start signing. Everything after this runs beside it, on the background runtime.
         let parts = EngineParts {
             thread,
@@ -308,6 +311,7 @@ impl Node {
         keepers: Keepers,
         questions: Questions,
     ) -> Result<(Option<ControlSocket>, DrainCalls), NodeError> {
+        let observed = watch::Sender::new(Observed::default());
         let source = StatusSource {
             me: self.me,
             cluster: self.cluster.clone(),
@@ -319,7 +323,10 @@ impl Node {
             started: self.started,
             explainer: self.explainer.clone(),
             disk_free: watch_disk(home),
+            peer_id: self.peer_id.clone(),
+            observed: observed.subscribe(),
         };
+        tokio::spawn(Observer::new(source.clone(), observed).run());
         let (drain, drain_calls) = DrainCalls::new();
         let handler = ControlHandler { node: source.clone(), keepers, drain };
         let control_socket = ControlSocket::open(home, handler);

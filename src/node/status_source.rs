@@ -2,28 +2,33 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
+use tokio::time::timeout;
 
+use super::block_check::BlockCheck;
 use super::chains::KeyFacts;
 use super::engine_thread::wall;
 use super::event::{EngineStatus, Event};
 use super::explainer::Explainer;
-use super::present::view;
+use super::observer::Observed;
 use super::service::Service;
 use crate::history::{Explanation, Missed};
 use crate::ops::{
-    Answered, ChainStatus, Condition, KeyFaultStatus, LastSignState, MemberStatus, MissingStatus,
-    RecoveryStatus, Sample, Source, Status, VERSION, ValidatorStatus, View, WatermarkStatus,
-    findings, not_ready,
+    Answered, ChainStatus, KeyFaultStatus, MemberStatus, MissingStatus, RecoveryStatus, Sample,
+    Source, Status, VERSION, ValidatorStatus, View, WatermarkStatus, assess, judge, refusal_status,
 };
 use crate::raft::{Raft, Role};
-use crate::signing::{ChainSnapshot, PeerSnapshot, RecoverySnapshot};
+use crate::signing::{ChainSnapshot, RecoverySnapshot};
 use crate::types::{ChainId, Cluster, Height, Hrs, MemberId, UnixMillis};
 use crate::validator::{ConnectionState, Control};
+
+/// A signing engine that takes longer is shown as not alive.
+const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Everything that a status is assembled from.
 #[derive(Clone)]
@@ -40,18 +45,25 @@ pub(super) struct StatusSource {
     pub(super) explainer: Explainer,
     /// What is left for this user on the disk of the home, in bytes.
     pub(super) disk_free: watch::Receiver<Option<u64>>,
+    /// What `noise://` validators know this signer by.
+    pub(super) peer_id: Option<String>,
+    pub(super) observed: watch::Receiver<Observed>,
 }
 
 impl Source for StatusSource {
     async fn status(&self) -> Option<Status> {
-        Some(self.assemble(&self.engine_status().await?))
+        self.view_of(Some(&self.engine_status().await?)).into_status()
     }
 
     async fn sample(&self) -> Option<Sample> {
         let engine = self.engine_status().await?;
         let writes = |(chain, facts): (&ChainId, &KeyFacts)| (chain.clone(), facts.writes.now());
+        let compared = |(chain, facts): (&ChainId, &KeyFacts)| {
+            Some((chain.clone(), facts.block_check.as_ref()?.counts()))
+        };
         Some(Sample {
-            status: self.assemble(&engine),
+            status: self.view_of(Some(&engine)).into_status()?,
+            compared: self.chains.iter().filter_map(compared).collect(),
             faults: engine.snapshot.faults.clone(),
             request_stats: engine.request_stats,
             started: self.started,
@@ -72,10 +84,7 @@ impl Source for StatusSource {
     }
 
     async fn view(&self) -> View {
-        let (me, chains, members) = (self.me, self.chains(), self.explainer.present().await);
-        // Judging the votes of many chains takes milliseconds, which Raft would wait for here.
-        let view = tokio::task::spawn_blocking(move || view(me, &chains, members)).await;
-        view.unwrap_or_else(|_| View::unknown(self.me, wall()))
+        self.view_of(timeout(ENGINE_TIMEOUT, self.engine_status()).await.ok().flatten().as_ref())
     }
 }
 
@@ -86,7 +95,21 @@ impl StatusSource {
         status.await.ok()
     }
 
-    fn assemble(&self, engine: &EngineStatus) -> Status {
+    /// How this node is now and the others were a second ago, judged. `engine` is `None` if it does not answer.
+    pub(super) fn view_of(&self, engine: Option<&EngineStatus>) -> View {
+        let own = engine.map(|engine| self.assemble(engine));
+        let observed = self.observed.borrow();
+        let mut members = observed.others.clone();
+        members.insert(self.me, own.ok_or_else(|| "its signing engine does not answer".to_owned()));
+        let votes = Arc::clone(&observed.votes);
+        let mut view = View { me: self.me, now: wall(), members, votes, findings: Vec::new() };
+        view.findings = judge(&view);
+        observed.timeline.date(&mut view);
+        view
+    }
+
+    /// What this node says of itself.
+    pub(super) fn assemble(&self, engine: &EngineStatus) -> Status {
         // A node alone is its own leader. Without Raft the leader is unknown.
         let raft = self.raft.borrow().clone();
         let leadership = raft.as_ref().map(|raft| raft.leadership().borrow().clone());
@@ -100,38 +123,35 @@ impl StatusSource {
             Some(leadership) => leadership.role.name(),
             None => Role::Follower.name(),
         };
-        let not_ready = self.reasons(engine, leader);
-        // CometKMS's field `last_sign_state` shows the first chain.
         let chains: Vec<ChainStatus> =
-            self.chains.iter().map(|(chain, key)| chain_status(chain, key, engine)).collect();
-        let mark = chains.first().and_then(|chain| chain.watermark);
-        let mut status =
-            Status {
-                version: VERSION.to_owned(),
-                node_id: self.me.get(),
-                role: role.to_owned(),
-                leader_id: leader.map(MemberId::get),
-                term: leadership.as_ref().map_or(0, |leadership| leadership.term),
-                is_leader: leader == Some(self.me),
-                leader_addr: leader.and_then(|leader| self.address_of(leader)),
-                ready: not_ready.is_empty(),
-                not_ready,
-                fence: engine.snapshot.recovery.as_ref().map(recovery_status),
-                cannot_sign: engine.snapshot.hindrance.as_ref().map(ToString::to_string),
-                get_key: self.get_key(engine),
-                members: self.members(engine),
-                members_edition: self.cluster.as_ref().map(|list| list.borrow().serial()),
-                chains,
-                validators: self.validators(),
-                last_sign_state: mark.map(|WatermarkStatus { height, round, step }| {
-                    LastSignState { height, round, step }
-                }),
-                service: self.service.as_ref().map(Service::status),
-                raft_applied: raft.as_ref().and_then(|raft| raft.status().applied),
-                disk_free_bytes: *self.disk_free.borrow(),
-                findings: Vec::new(),
-            };
-        status.findings = findings(&status);
+            self.chains.iter().map(|(chain, key)| self.chain(chain, key, engine)).collect();
+        let mut status = Status {
+            version: VERSION.to_owned(),
+            node_id: self.me.get(),
+            role: role.to_owned(),
+            leader_id: leader.map(MemberId::get),
+            term: leadership.as_ref().map_or(0, |leadership| leadership.term),
+            is_leader: leader == Some(self.me),
+            leader_addr: leader.and_then(|leader| self.address_of(leader)),
+            ready: false,
+            not_ready: Vec::new(),
+            fence: engine.snapshot.recovery.as_ref().map(recovery_status),
+            cannot_sign: engine.snapshot.hindrance.as_ref().map(ToString::to_string),
+            get_key: self.get_key(engine),
+            members: self.members(engine),
+            members_edition: self.cluster.as_ref().map(|list| list.borrow().serial()),
+            // CometKMS's field shows the first chain.
+            last_sign_state: chains.first().and_then(|chain| chain.watermark),
+            chains,
+            validators: self.validators(),
+            service: self.service.as_ref().map(Service::status),
+            raft_applied: raft.as_ref().and_then(|raft| raft.status().applied),
+            raft_failed: leadership.and_then(|leadership| leadership.failed),
+            peer_id: self.peer_id.clone(),
+            disk_free_bytes: *self.disk_free.borrow(),
+            findings: Vec::new(),
+        };
+        assess(&mut status);
         status
     }
 
@@ -139,38 +159,6 @@ impl StatusSource {
     pub(super) fn address_of(&self, member: MemberId) -> Option<String> {
         let cluster = self.cluster.as_ref()?.borrow();
         Some(cluster.members().get(&member)?.address.clone())
-    }
-
-    /// Why this node is not ready. A failing key of the gRPC service is no reason: validators do
-    /// not need it, and a supervisor would restart a node that reports itself as not ready.
-    fn reasons(&self, engine: &EngineStatus, leader: Option<MemberId>) -> Vec<String> {
-        let connections = self.control.connections();
-        let is_recovering = engine.snapshot.recovery.is_some();
-        // During state recovery `state_fenced` already says that peers are missing.
-        let can_sign = |peer: &&PeerSnapshot| is_recovering || peer.state_current;
-        let threshold =
-            self.chains.iter().map(|(chain, key)| key.threshold(chain, &engine.snapshot).t()).max();
-        let unable = engine.snapshot.hindrance.as_ref().map_or(0, |it| it.unable.len());
-        let up = engine.snapshot.reachable.values().filter(can_sign).count() + 1;
-        let has_former_share = |chain: &ChainSnapshot| chain.unable.is_some() && !chain.stopped;
-        let condition = Condition {
-            has_leader: leader.is_some(),
-            reachable: up.saturating_sub(unable),
-            threshold: usize::from(threshold.unwrap_or(1)),
-            key_failed: engine.snapshot.chains.values().any(|chain| chain.key_fault.is_some()),
-            is_recovering,
-            state_failed: engine.snapshot.chains.values().any(|chain| chain.stopped),
-            is_misfit: engine.snapshot.chains.values().any(|chain| chain.misfit.is_some()),
-            ceiling_reached: engine.snapshot.chains.values().any(at_ceiling),
-            // A node alone without chains serves callers over gRPC.
-            is_without_key: self.cluster.is_some() && self.chains.is_empty(),
-            has_former_share: engine.snapshot.chains.values().any(has_former_share),
-            has_validators: !connections.is_empty(),
-            any_validator: connections
-                .iter()
-                .any(|connection| connection.state != ConnectionState::Dialling),
-        };
-        not_ready(&condition).iter().map(ToString::to_string).collect()
     }
 
     /// What brings a key to this member, where the others have one already.
@@ -194,7 +182,7 @@ impl StatusSource {
     }
 
     fn members(&self, engine: &EngineStatus) -> Vec<MemberStatus> {
-        let own = &engine.snapshot;
+        let (own, observed) = (&engine.snapshot, self.observed.borrow());
         let status = |member: &crate::types::Member| {
             let seen = own.reachable.get(&member.id);
             let lag = seen.and_then(|seen| {
@@ -231,10 +219,76 @@ impl StatusSource {
                         .map(|(chain, why)| (chain.to_string(), why.clone()))
                         .collect()
                 }),
+                refusal: (observed.refusals.get(&member.id))
+                    .map(|it| refusal_status(self.me, member.id, &member.address, *it)),
+                misbehaved: observed.misbehaved.get(&member.id).map(|(kind, _)| kind.to_string()),
             }
         };
         let cluster = self.cluster.as_ref().map(|cluster| cluster.borrow().clone());
         cluster.iter().flat_map(|cluster| cluster.members().values()).map(status).collect()
+    }
+
+    fn chain(&self, chain: &ChainId, facts: &KeyFacts, engine: &EngineStatus) -> ChainStatus {
+        let Answered { counts, last_signed, last_denied, last_failed } =
+            engine.request_stats.of(chain);
+        let snapshot = engine.snapshot.chains.get(chain).cloned().unwrap_or_default();
+        let ChainSnapshot {
+            watermark,
+            ceiling,
+            nonces_ready,
+            key_fault,
+            misfit,
+            unable,
+            stopped,
+            holders,
+            ..
+        } = snapshot;
+        let threshold = facts.threshold(chain, &engine.snapshot);
+        let blocks =
+            self.explainer.memory.history().change_blocks(chain, |blocks| blocks.compared());
+        // What was compared before `rpc` was taken out of all settings says nothing of today.
+        let has_rpc = |it: &ChainStatus| it.id == chain.as_str() && it.rpc.is_some();
+        let is_compared = facts.block_check.is_some()
+            || self
+                .observed
+                .borrow()
+                .others
+                .values()
+                .flatten()
+                .any(|it| it.chains.iter().any(has_rpc));
+        ChainStatus {
+            holders: holders.iter().map(|member| member.get()).collect(),
+            able: Vec::new(),
+            state_failed: stopped,
+            settings: facts.settings.clone(),
+            rpc: facts.block_check.as_ref().map(BlockCheck::status),
+            compared_height: blocks.flatten().filter(|_| is_compared).map(|heights| heights.to),
+            id: chain.to_string(),
+            backend: facts.backend.to_owned(),
+            public_key: STANDARD.encode(facts.public_key.as_bytes()),
+            address: hex::encode_upper(facts.public_key.address()),
+            valcons: facts.public_key.valcons(facts.prefix.as_str()),
+            threshold: threshold.t(),
+            members: threshold.n(),
+            watermark: watermark.map(|Hrs { height, round, step }| WatermarkStatus {
+                height: height.get(),
+                round: round.get(),
+                step: step.number(),
+            }),
+            ceiling: ceiling.map(Height::get),
+            key_fault: key_fault.map(|fault| KeyFaultStatus {
+                cause: fault.word().to_owned(),
+                text: format!("the key's backend {} {fault}", facts.backend),
+            }),
+            last_signed,
+            last_denied,
+            last_failed,
+            unable,
+            misfit,
+            counts,
+            raw: engine.request_stats.raw_of(chain),
+            nonces_ready: (!facts.is_whole).then_some(nonces_ready),
+        }
     }
 
     fn validators(&self) -> Vec<ValidatorStatus> {
@@ -263,46 +317,5 @@ fn recovery_status(recovery: &RecoverySnapshot) -> RecoveryStatus {
         answered: recovery.counted.iter().map(|id| id.get()).collect(),
         missing: recovery.missing.iter().map(missing).collect(),
         failed: recovery.failed,
-    }
-}
-
-/// Whether the chain has reached its ceiling. At most later rounds of that height are still signed.
-fn at_ceiling(chain: &ChainSnapshot) -> bool {
-    let height = chain.watermark.map(|mark| mark.height);
-    chain.ceiling.is_some_and(|ceiling| height >= Some(ceiling))
-}
-
-fn chain_status(chain: &ChainId, facts: &KeyFacts, engine: &EngineStatus) -> ChainStatus {
-    let Answered { counts, last_signed, last_denied, last_failed } = engine.request_stats.of(chain);
-    let snapshot = engine.snapshot.chains.get(chain).cloned().unwrap_or_default();
-    let ChainSnapshot { watermark, ceiling, nonces_ready, key_fault, misfit, unable, .. } =
-        snapshot;
-    let threshold = facts.threshold(chain, &engine.snapshot);
-    ChainStatus {
-        id: chain.to_string(),
-        backend: facts.backend.to_owned(),
-        public_key: STANDARD.encode(facts.public_key.as_bytes()),
-        address: hex::encode_upper(facts.public_key.address()),
-        valcons: facts.public_key.valcons(facts.prefix.as_str()),
-        threshold: threshold.t(),
-        members: threshold.n(),
-        watermark: watermark.map(|Hrs { height, round, step }| WatermarkStatus {
-            height: height.get(),
-            round: round.get(),
-            step: step.number(),
-        }),
-        ceiling: ceiling.map(Height::get),
-        key_fault: key_fault.map(|fault| KeyFaultStatus {
-            cause: fault.word().to_owned(),
-            text: format!("the key's backend {} {fault}", facts.backend),
-        }),
-        last_signed,
-        last_denied,
-        last_failed,
-        unable,
-        misfit,
-        counts,
-        raw: engine.request_stats.raw_of(chain),
-        nonces_ready: (!facts.is_whole).then_some(nonces_ready),
     }
 }

@@ -2,8 +2,10 @@
 //! only a socket.
 
 use std::io::{self, Read as _, Write as _};
-use std::net::{SocketAddr, TcpStream};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::time::{Duration, Instant};
+
+use crate::types::HostPort;
 
 /// For the connection, and again for the whole answer, however slowly it comes.
 const TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,11 +20,25 @@ pub fn get(address: SocketAddr, path: &str) -> Result<String, String> {
     get_with_header(address, &address.to_string(), path).map(|(_, body)| body)
 }
 
-/// Returns the header and the body at `path`. `host` is the server's name as it was typed.
+/// Returns the header and the body at `path`. Asks each address of the name until one answers.
 ///
 /// # Errors
 /// As [`get`].
-pub fn get_with_header(
+pub fn get_from(server: &HostPort, path: &str) -> Result<(String, String), String> {
+    let addresses =
+        (server.host(), server.port()).to_socket_addrs().map_err(|why| why.to_string())?;
+    let mut answer = Err("the name has no address".to_owned());
+    for address in addresses {
+        answer = get_with_header(address, &server.to_string(), path);
+        if answer.as_ref().err().is_none_or(|why| why.starts_with("HTTP/")) {
+            break;
+        }
+    }
+    answer
+}
+
+/// `host` is the server's name as it was typed.
+fn get_with_header(
     address: SocketAddr,
     host: &str,
     path: &str,

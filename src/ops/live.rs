@@ -15,8 +15,10 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use serde_json::json;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
+use super::findings::Level;
 use super::server::Source;
-use super::view::{Level, View};
+use super::status::Status;
+use super::view::View;
 use crate::history::Vote;
 use crate::types::MemberId;
 
@@ -116,7 +118,7 @@ fn changes(
 
 /// One message about the cluster, which has the time and so is sent with every sample, and one about each chain.
 fn messages(view: &View) -> BTreeMap<String, String> {
-    let concerns = view.concerns();
+    let concerns = &view.findings;
     let member = |(id, status): (&MemberId, &Result<_, String>)| match status {
         Ok(status) => json!({ "id": id.get(), "status": status }),
         Err(why) => json!({ "id": id.get(), "silent": why }),
@@ -126,6 +128,7 @@ fn messages(view: &View) -> BTreeMap<String, String> {
         "now": view.now.0,
         "level": concerns.first().map_or(Level::Well, |worst| worst.level),
         "concerns": concerns,
+        "margin": view.own().and_then(Status::margin),
         "members": view.members.iter().map(member).collect::<Vec<_>>(),
     });
     let of_chain = |(chain, votes): (&String, &Vec<Vote>)| {

@@ -17,6 +17,7 @@ use prometheus_client::registry::Registry;
 use super::durations::Durations;
 use super::request_stats::RequestStats;
 use super::status::Status;
+use crate::history::InBlock;
 use crate::signing::Misbehaviour;
 use crate::types::{ChainId, MemberId, UnixMillis};
 use table::TABLE;
@@ -37,6 +38,8 @@ pub struct Sample {
     pub started: UnixMillis,
     /// The duration of the watermark writes.
     pub writes: BTreeMap<ChainId, Durations>,
+    /// For each chain with `rpc`, how many blocks this node has compared, by what they have.
+    pub compared: BTreeMap<ChainId, BTreeMap<InBlock, u64>>,
 }
 
 /// The description of one metric, for the documentation.

@@ -15,7 +15,8 @@ use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
 use super::server::Source;
-use super::view::{Concern, View};
+use super::status::Status;
+use super::view::View;
 
 const STYLE: &str = include_str!("page/style.css");
 const SCRIPT: &str = include_str!("page/script.js");
@@ -57,13 +58,13 @@ fn text(view: &View) -> String {
         Some(own) => format!("cosigner {}, member {} ({})\n\n", own.version, own.node_id, own.role),
         None => "cosigner\n\n".to_owned(),
     };
-    let concerns = view.concerns();
-    if concerns.is_empty() {
+    if view.findings.is_empty() {
         text.push_str("all is well\n");
+        text.extend(view.own().and_then(Status::margin).map(|margin| margin + "\n"));
     }
-    for Concern { text: what, remedy, .. } in &concerns {
-        let end = if remedy.is_empty() { "" } else { "\n  " };
-        let _ = writeln!(text, "{what}{end}{remedy}");
+    for finding in &view.findings {
+        let age = finding.age(view.now.0 / 1000);
+        let _ = writeln!(text, "{} ({age})\n  {}", finding.text, finding.remedy);
     }
     text.push_str("\nOpen this address in a browser for the live page. For scripts: /readyz, /status, /metrics\n");
     text

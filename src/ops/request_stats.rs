@@ -5,6 +5,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use super::durations::Durations;
 use super::status::{Counts, LastDenied, LastFailed, LastSigned, RawCounts};
+use crate::history::explain::TOO_LATE_MS;
 use crate::signing::{Cause, RawReply, RawVerdict, Reply, RequestTrace, Verdict};
 use crate::types::{ChainId, Hrs, MemberId, Step, UnixMillis};
 
@@ -12,7 +13,7 @@ use crate::types::{ChainId, Hrs, MemberId, Step, UnixMillis};
 const KINDS: [&str; 3] = ["proposal", "prevote", "precommit"];
 
 /// A vote that comes later after its first request is in no block: the others have gone on.
-const TOO_LATE: Duration = Duration::from_secs(5);
+const TOO_LATE: Duration = Duration::from_millis(TOO_LATE_MS);
 
 /// The answers since the start, by chain. Its size does not depend on what validators send, because
 /// it is grouped by configured chains and a few fixed words.

@@ -97,7 +97,10 @@ async fn livez<S: Source>(State(source): State<S>) -> Result<&'static str, Unava
 
 async fn readyz<S: Source>(State(source): State<S>) -> Response {
     match answer(source.status()).await {
-        Ok(status) if status.ready => format!("ready\n{}", status.warnings()).into_response(),
+        Ok(status) if status.ready => {
+            let lines = status.findings.iter().map(|finding| format!("{finding}\n"));
+            format!("ready\n{}", lines.collect::<String>()).into_response()
+        }
         Ok(status) => (StatusCode::SERVICE_UNAVAILABLE, status.why_not_ready()).into_response(),
         Err(_) => (StatusCode::SERVICE_UNAVAILABLE, "not_alive\n").into_response(),
     }

@@ -1,14 +1,12 @@
 //! The JSON of `/status`. Operators and scripts rely on the names of its fields.
 
+pub(super) mod ready;
+
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::findings::{Finding, MEMBER_AWAY};
-use super::ready::{
-    BELOW_THRESHOLD, FORMER_SHARE, KEY_UNAVAILABLE, NO_KEY, NO_QUORUM, STATE_FENCED,
-    VALIDATOR_MISMATCH,
-};
+use super::findings::Finding;
 
 /// What brings a key to a member that has none.
 pub const GET_KEY: &str = "make a new key with `cosigner keygen`, or split a validator's key with `cosigner split-key \
@@ -42,9 +40,15 @@ pub struct Status {
     /// Why too few members can sign, and what to do; absent if enough can.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cannot_sign: Option<String>,
-    /// What is wrong besides, for this member or another.
+    /// Everything that is wrong, here or at another member, the worst first.
     #[serde(default)]
     pub findings: Vec<Finding>,
+    /// Why Raft has stopped here.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_failed: Option<String>,
+    /// What `noise://` validators know this signer by; absent without such a validator.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub peer_id: Option<String>,
     /// What is left for this user on the disk of the home.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_free_bytes: Option<u64>,
@@ -67,85 +71,6 @@ pub struct Status {
     /// The gRPC service; absent if it is turned off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceStatus>,
-}
-
-impl Status {
-    /// What is wrong besides, but for members without a link: they are listed with their links.
-    pub fn findings_beside_links(&self) -> impl Iterator<Item = &Finding> {
-        self.findings.iter().filter(|finding| finding.word != MEMBER_AWAY)
-    }
-
-    /// The answer of `/readyz` when the node is not ready. Each reason has a line that begins with
-    /// its word. Unusable keys have a line for each chain, with the cause.
-    #[must_use]
-    pub fn why_not_ready(&self) -> String {
-        // Two reasons can have the same cause. Explain it only once.
-        let mut cannot_sign = self.cannot_sign.as_ref();
-        let lines = self.not_ready.iter().flat_map(|word| match word.as_str() {
-            KEY_UNAVAILABLE => self.key_faults(),
-            STATE_FENCED => vec![self.fenced()],
-            VALIDATOR_MISMATCH => self.misfits(),
-            NO_KEY => vec![format!("{NO_KEY}: {}\n", self.get_key.as_deref().unwrap_or(GET_KEY))],
-            FORMER_SHARE => self.former_shares(),
-            NO_QUORUM | BELOW_THRESHOLD => match cannot_sign.take() {
-                Some(why) => vec![format!("{word}: {why}\n")],
-                None => vec![format!("{word}\n")],
-            },
-            other => vec![format!("{other}\n")],
-        });
-        lines.collect()
-    }
-
-    /// Names the members whose answers are missing, with the reason if an answer does not count.
-    fn fenced(&self) -> String {
-        let Some(fence) = &self.fence else { return format!("{STATE_FENCED}\n") };
-        let RecoveryStatus { needed, answered, missing, failed } = fence;
-        if *failed {
-            return format!("{STATE_FENCED}: what it found could not be written; see the log\n");
-        }
-        if missing.is_empty() {
-            return format!(
-                "{STATE_FENCED}: enough have answered, what they say is being written; if that lasts, see the log\n"
-            );
-        }
-        let one = |missing: &MissingStatus| match &missing.why {
-            Some(why) => format!("member {} ({why})", missing.id),
-            None => format!("member {}", missing.id),
-        };
-        let names: Vec<String> = missing.iter().map(one).collect();
-        let answers = answered.len();
-        format!(
-            "{STATE_FENCED}: {answers} of {needed} answers, waiting for {}; start what is down\n",
-            names.join(", ")
-        )
-    }
-
-    fn misfits(&self) -> Vec<String> {
-        let misfits = self.chains.iter().filter_map(|chain| chain.misfit.as_ref());
-        misfits.map(|why| format!("{VALIDATOR_MISMATCH}: {why}\n")).collect()
-    }
-
-    fn former_shares(&self) -> Vec<String> {
-        let unable = self.chains.iter().filter_map(|it| Some((&it.id, it.unable.as_ref()?)));
-        unable.map(|(chain, why)| format!("{FORMER_SHARE}: chain {chain}: {why}\n")).collect()
-    }
-
-    /// What is wrong though this node may be ready: a line for each finding.
-    #[must_use]
-    pub fn warnings(&self) -> String {
-        let line = |Finding { text, remedy, .. }: &Finding| format!("{text}: {remedy}\n");
-        self.findings.iter().map(line).collect()
-    }
-
-    fn key_faults(&self) -> Vec<String> {
-        let faults =
-            self.chains.iter().filter_map(|chain| Some((chain, chain.key_fault.as_ref()?)));
-        let line = |(chain, fault): (&ChainStatus, &KeyFaultStatus)| {
-            let KeyFaultStatus { cause, text } = fault;
-            format!("{KEY_UNAVAILABLE} {cause}: chain {}: {text}\n", chain.id)
-        };
-        faults.map(line).collect()
-    }
 }
 
 /// A state recovery that is not finished.
@@ -199,6 +124,35 @@ pub struct MemberStatus {
     /// The chains for which it takes part in no signature though it is up, with the reason and what to do.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub unable: BTreeMap<String, String>,
+    /// Which of the two refuses the other, if it runs and cannot be called.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub refusal: Option<RefusalStatus>,
+    /// What it has done in the last minutes that no honest member does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub misbehaved: Option<String>,
+}
+
+/// Why a member that runs cannot be called.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RefusalStatus {
+    /// `wrong_address` or `link_refused`.
+    pub word: String,
+    /// What the side says that refuses.
+    pub text: String,
+    /// What to do.
+    pub remedy: String,
+}
+
+/// The RPC of a chain at one member.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct RpcStatus {
+    /// Its URL.
+    pub url: String,
+    /// The member with the lowest turn asks. One that gets no answer goes to the end of the line.
+    pub turn: u64,
+    /// Why it did not tell, when this member asked last.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub silent: Option<String>,
 }
 
 /// One chain.
@@ -218,6 +172,24 @@ pub struct ChainStatus {
     pub threshold: u16,
     /// Members that give them.
     pub members: u16,
+    /// Their numbers.
+    #[serde(default)]
+    pub holders: Vec<u16>,
+    /// Those of them that can sign now, as far as is known here.
+    #[serde(default)]
+    pub able: Vec<u16>,
+    /// A watermark could not be written.
+    #[serde(default)]
+    pub state_failed: bool,
+    /// The settings that all members should have alike.
+    #[serde(default)]
+    pub settings: BTreeMap<String, String>,
+    /// Absent without the setting `rpc`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rpc: Option<RpcStatus>,
+    /// The last height whose block a member has compared with what was signed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub compared_height: Option<i64>,
     /// This node's watermark.
     pub watermark: Option<WatermarkStatus>,
     /// Height above which nothing is signed.

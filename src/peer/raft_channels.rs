@@ -11,9 +11,10 @@ use tonic::{Code, Request, Response, Status};
 
 use super::close_reason::describe;
 use super::dial::Dialer;
+use super::refusal;
 use super::setup::{Setup, SetupError};
 use super::wire::{MAX_MESSAGE_BYTES, PeerClient, RaftCall, RaftReply};
-use crate::types::{Member, MemberId};
+use crate::types::{Member, MemberId, Refusal};
 
 /// Longest payload, in bytes; the rest of a message is its frame.
 pub const MAX_RAFT_BYTES: usize = MAX_MESSAGE_BYTES - 256;
@@ -65,12 +66,20 @@ pub enum RaftCallError {
         /// Its length in bytes.
         bytes: usize,
     },
-    /// The member refused the call because of its protocol or member list.
+    /// The member refused the call because of its release or its limits.
     #[error("member {to} refused a raft call: {reason}")]
     Refused {
         /// The called member.
         to: MemberId,
         /// Its reason.
+        reason: String,
+    },
+    /// The member has another member list or protocol.
+    #[error("member {to} refused a raft call: {reason}")]
+    OtherList {
+        /// The called member.
+        to: MemberId,
+        /// Its words.
         reason: String,
     },
     /// There is no connection, or it broke.
@@ -142,6 +151,11 @@ impl RaftChannels {
         answer(to, deadline, client.custody(request)).await
     }
 
+    /// Why a call to a member has failed, if one of the two refuses the other's certificate.
+    pub async fn refusal(&self, to: MemberId) -> Option<Refusal> {
+        refusal::find(&self.setup, to).await
+    }
+
     fn request(
         &self,
         to: MemberId,
@@ -190,7 +204,8 @@ async fn answer(
                 let reason = "it runs a release that does not know this call".to_owned();
                 RaftCallError::Refused { to, reason }
             }
-            Code::FailedPrecondition | Code::OutOfRange | Code::ResourceExhausted => {
+            Code::FailedPrecondition => RaftCallError::OtherList { to, reason: describe(&status) },
+            Code::OutOfRange | Code::ResourceExhausted => {
                 RaftCallError::Refused { to, reason: describe(&status) }
             }
             _ => RaftCallError::Unreachable { to, reason: describe(&status) },

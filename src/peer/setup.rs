@@ -102,7 +102,7 @@ impl Setup {
     }
 
     /// The certificate and key for connections.
-    fn shown(&self) -> &Identity {
+    pub(super) fn shown(&self) -> &Identity {
         self.renewed.as_ref().unwrap_or(&self.identity)
     }
 

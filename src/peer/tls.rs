@@ -18,8 +18,8 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::version::TLS13;
 use rustls::{
-    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, Error, OtherError,
-    PeerIncompatible, ServerConfig, SignatureScheme, SupportedProtocolVersion,
+    AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName,
+    Error, OtherError, PeerIncompatible, ServerConfig, SignatureScheme, SupportedProtocolVersion,
 };
 
 use tokio::sync::watch;
@@ -28,6 +28,9 @@ use crate::protocol::{Certificates, Identity, pin_of};
 use crate::types::{CertificatePin, MemberId};
 
 const HTTP2: &[u8] = b"h2";
+
+/// The alert for a former certificate. Others that are refused get `certificate_unknown`.
+pub(super) const FORMER_CERTIFICATE: AlertDescription = AlertDescription::HandshakeFailure;
 
 /// Why a certificate was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -196,8 +199,13 @@ impl<C> Verifier<C> {
 }
 
 impl From<PinError> for Error {
+    /// The kind of error chooses the alert, which is all that the refused side gets: see [`FORMER_CERTIFICATE`].
     fn from(error: PinError) -> Self {
-        CertificateError::Other(OtherError(Arc::new(error))).into()
+        let other = OtherError(Arc::new(error));
+        match error {
+            PinError::Former { .. } => Self::Other(other),
+            _ => CertificateError::Other(other).into(),
+        }
     }
 }
 
@@ -299,15 +307,28 @@ pub(super) fn in_words(text: String) -> String {
     }
 }
 
+/// Why this side has refused a certificate, if a handshake failed for that.
+pub(super) fn pin_error(error: &io::Error) -> Option<PinError> {
+    match error.get_ref()?.downcast_ref()? {
+        Error::InvalidCertificate(CertificateError::Other(why)) | Error::Other(why) => {
+            why.0.downcast_ref().copied()
+        }
+        _ => None,
+    }
+}
+
+/// The alert with which the other side has ended a connection.
+pub(super) fn alert(error: &io::Error) -> Option<AlertDescription> {
+    match error.get_ref()?.downcast_ref()? {
+        Error::AlertReceived(alert) => Some(*alert),
+        _ => None,
+    }
+}
+
 /// The certificate that a dialled address has shown instead of the pinned one, if the handshake failed for that.
 pub(crate) fn other_certificate(error: &io::Error) -> Option<CertificatePin> {
-    let Error::InvalidCertificate(CertificateError::Other(OtherError(why))) =
-        error.get_ref()?.downcast_ref()?
-    else {
-        return None;
-    };
-    match why.downcast_ref()? {
-        PinError::OtherServer { found, .. } | PinError::Former { found, .. } => Some(*found),
+    match pin_error(error)? {
+        PinError::OtherServer { found, .. } | PinError::Former { found, .. } => Some(found),
         _ => None,
     }
 }
@@ -316,8 +337,8 @@ pub(crate) fn other_certificate(error: &io::Error) -> Option<CertificatePin> {
 pub(super) fn explain(error: &io::Error) -> String {
     let tls = error.get_ref().and_then(|inner| inner.downcast_ref::<Error>());
     match tls {
-        Some(Error::InvalidCertificate(CertificateError::Other(OtherError(inner)))) => {
-            inner.to_string()
+        Some(Error::InvalidCertificate(CertificateError::Other(why)) | Error::Other(why)) => {
+            why.0.to_string()
         }
         Some(Error::AlertReceived(alert)) => format!(
             "it refused our certificate or handshake ({alert:?}); check that its member list has our certificate, and after a renewal \

@@ -45,7 +45,6 @@ use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
 use crate::watermark::{Record, Told};
 use context::Peer;
 use faults::Faults;
-use hindrance::Hindered;
 use isolation::Isolation;
 use misfits::Misfits;
 use nonces::NonceSupply;
@@ -79,7 +78,6 @@ pub struct Engine<R> {
     work: VecDeque<Work>,
     raw_work: VecDeque<RawWork>,
     isolation: Isolation,
-    hindered: Hindered,
     /// When leadership was last transferred because of a slow disk.
     handed_over: Option<Instant>,
     next_ping: Instant,
@@ -130,7 +128,6 @@ impl<R: TryCryptoRng> Engine<R> {
             work: VecDeque::new(),
             raw_work: VecDeque::new(),
             isolation: Isolation::new(now),
-            hindered: Hindered::default(),
             handed_over: None,
             next_ping: now,
             pings: 0,
@@ -687,7 +684,6 @@ impl<R: TryCryptoRng> Engine<R> {
             self.cx.effects.push(Effect::LetValidatorsOfGo(chain));
         }
         let cx = &mut self.cx;
-        self.hindered.log(cx.hindrance(), cx.now);
         self.recovery.ask_again(cx, None);
         self.recovery.stop_waiting(cx);
         for peer in cx.peers.values_mut() {
@@ -790,6 +786,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let chain = |chain: &ChainId| {
             let snapshot = ChainSnapshot {
                 threshold: cx.keys.get(chain).map(|key| key.threshold),
+                holders: cx.keys.get(chain).map(|key| key.members.clone()).unwrap_or_default(),
                 watermark: cx.participant.record(chain).and_then(Record::hrs),
                 ceiling: cx.participant.record(chain).and_then(Record::ceiling),
                 nonces_ready,

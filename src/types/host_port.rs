@@ -47,6 +47,17 @@ impl HostPort {
         SocketAddr::new(self.loopback().unwrap_or(every), self.port)
     }
 
+    /// The RPC of a CometBFT node: `http://host:port`, or `tcp://host:port`, as its own settings have it.
+    ///
+    /// # Errors
+    /// [`ValueError`].
+    pub fn of_rpc(url: &str) -> Result<Self, ValueError> {
+        let address = ["http://", "tcp://"].iter().find_map(|scheme| url.strip_prefix(scheme));
+        let address = address.map(|rest| rest.trim_end_matches('/')).filter(|it| !it.contains('/'));
+        let other = || ValueError("write http://host:port, as in http://10.0.0.1:26657".to_owned());
+        address.ok_or_else(other)?.parse()
+    }
+
     /// Takes whatever the system may know as a host, as written. An IPv6 address must be in brackets, as in a URL.
     pub(crate) fn of_system(text: &str) -> Option<Self> {
         let (host, port) = text.rsplit_once(':')?;

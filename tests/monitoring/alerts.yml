@@ -212,3 +212,18 @@ tests:
         exp_samples:
           - { labels: 'ALERTS{alertname="CosignerDiskSlow", alertstate="firing", instance="a", job="cosigner", severity="warning"}', value: 1 }
           - { labels: 'ALERTS{alertname="CosignerSigningSlow", alertstate="firing", chain_id="hub", job="cosigner", severity="warning"}', value: 1 }
+
+  # Two cosigners find that the third has little room. What has a rule of its own is not said twice.
+  - interval: 1m
+    input_series:
+      - { series: 'cosigner_finding{job="cosigner", instance="a", finding="disk_space", level="warning", peer="3"}', values: "1x9" }
+      - { series: 'cosigner_finding{job="cosigner", instance="b", finding="disk_space", level="warning", peer="3"}', values: "1x9" }
+      - { series: 'cosigner_finding{job="cosigner", instance="a", finding="votes_missed", level="warning", chain_id="hub"}', values: "1x9" }
+      - { series: 'cosigner_finding{job="cosigner", instance="a", finding="no_key", level="warning", peer="2"}', values: "1x9" }
+      - { series: 'cosigner_ready_state{job="cosigner", instance="a", state="no_key"}', values: "0x9" }
+    promql_expr_test:
+      - { expr: 'ALERTS{alertstate="firing"}', eval_time: 4m, exp_samples: [] }
+      - expr: ALERTS
+        eval_time: 6m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CosignerFinding", alertstate="firing", finding="disk_space", job="cosigner", peer="3", severity="warning"}', value: 1 }

@@ -11,10 +11,10 @@ use toml::Spanned;
 use crate::config::error::share_alone;
 use crate::config::key_source::{KeyFields, KeySource, Spelling};
 use crate::config::read::{Chain, Number, Parsed, PublicKeyText, public_key};
-use crate::config::text::Lines;
+use crate::config::text::{Lines, quoted};
 use crate::config::{ConfigError, GiveUp, ValueError};
 use crate::privval::{Dialect, RawBytes, Version};
-use crate::types::{ChainId, PublicKey};
+use crate::types::{ChainId, HostPort, PublicKey};
 use crate::watermark::JumpLimit;
 
 /// `[[chain]]`.
@@ -35,6 +35,36 @@ pub struct ChainSettings {
     pub height_jump: JumpLimit,
     /// What its addresses begin with, before `valcons`.
     pub bech32_prefix: Bech32Prefix,
+    /// The RPC of one of its nodes, whose blocks are compared with what was signed.
+    pub rpc: Option<HostPort>,
+}
+
+impl ChainSettings {
+    /// The settings that the members of a cluster are expected to have alike, as the file would have them.
+    #[must_use]
+    pub fn alike_on_all(&self) -> BTreeMap<String, String> {
+        let JumpLimit { most, per_second } = self.height_jump;
+        let all = [
+            ("give_up_after", quoted(self.give_up_after)),
+            ("privval_version", quoted(self.dialect.version)),
+            ("non_rp_extensions", self.dialect.non_rp_extensions.to_string()),
+            ("raw_bytes", quoted(self.dialect.raw_bytes)),
+            ("bech32_prefix", quoted(self.bech32_prefix.as_str())),
+            ("height_jump", format!("{{ most = {most}, per_second = {per_second} }}")),
+        ];
+        all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+    }
+}
+
+/// `rpc`.
+struct Rpc(HostPort);
+
+impl FromStr for Rpc {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        HostPort::of_rpc(text).map(Self)
+    }
 }
 
 /// What a chain's addresses begin with: `cosmos`, `osmo` …
@@ -53,6 +83,7 @@ pub(super) struct RawChain {
     raw_bytes: Option<Parsed<RawBytes>>,
     height_jump: Option<RawJump>,
     bech32_prefix: Option<Parsed<Bech32Prefix>>,
+    rpc: Option<Parsed<Rpc>>,
 }
 
 #[derive(Deserialize)]
@@ -161,7 +192,17 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
             .unwrap_or(default.per_second),
     });
     let bech32_prefix = raw.bech32_prefix.map(|prefix| prefix.0).unwrap_or_default();
-    Ok(ChainSettings { id, key, public_key, give_up_after, dialect, height_jump, bech32_prefix })
+    let rpc = raw.rpc.map(|rpc| rpc.0.0);
+    Ok(ChainSettings {
+        id,
+        key,
+        public_key,
+        give_up_after,
+        dialect,
+        height_jump,
+        bech32_prefix,
+        rpc,
+    })
 }
 
 pub(super) fn key_source(

@@ -50,6 +50,7 @@ impl Event {
             took_us: micros(answered.saturating_duration_since(trace.received)),
             coordinator: reply.coordinator.get().into(),
             nil: trace.is_nil(),
+            no_prevote: false,
         });
         Self::new(trace.hrs, now.time_of(trace.received), what)
     }

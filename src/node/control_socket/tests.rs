@@ -40,6 +40,8 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         started: UnixMillis(0),
         explainer: Explainer { me, memory, others: None },
         disk_free: watch::channel(None).1,
+        peer_id: None,
+        observed: watch::channel(Default::default()).1,
     };
     ControlSocket::open(
         home,

@@ -1,25 +1,27 @@
 //! The table of metrics, each with the function that reads its series.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::LazyLock;
 use std::time::Duration;
 
 use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
 
 use super::{Labels, Metric, Row, Sample, Value};
-use crate::ops::findings::Finding;
+use crate::history::InBlock;
+use crate::ops::NotReady;
+use crate::ops::findings::{Finding, Level};
 use crate::ops::log_queue::lost_log_lines;
-use crate::ops::ready::NotReady;
 use crate::ops::request_stats::{ChainStats, KindStats};
 use crate::ops::status::{ChainStatus, MemberStatus, ValidatorStatus};
 use crate::signing::Misbehaviour;
+use crate::types::ChainId;
 
 const CHAIN: Labels = &["chain_id"];
 
 /// The roles of `/status`.
 const ROLES: [&str; 4] = ["single", "leader", "follower", "candidate"];
 
-pub(super) static TABLE: LazyLock<[Metric; 44]> = LazyLock::new(|| {
+pub(super) static TABLE: LazyLock<[Metric; 46]> = LazyLock::new(|| {
     [
         metric(
             "cosigner_build_info",
@@ -69,10 +71,24 @@ pub(super) static TABLE: LazyLock<[Metric; 44]> = LazyLock::new(|| {
             "Requests that were not signed, by what an operator would look at: no_quorum, disk, key, settings or late",
             |sample| by_reason(sample, |stats| &stats.failed),
         ),
-        of_requests(
+        metric(
             "cosigner_missed_precommits",
-            "Heights for which no precommit left, between two with one",
-            |stats| stats.kinds.get("precommit").map_or(0, |kind| kind.missed),
+            Counter,
+            CHAIN,
+            "With rpc, blocks without this validator's precommit that this node has found; else heights for which none left in time, between two with one",
+            missed_precommits,
+        ),
+        metric(
+            "cosigner_compared_blocks",
+            Counter,
+            &["chain_id", "precommit"],
+            "Blocks that this node has asked rpc for, by what they have of this validator: commit, nil, absent, not_in_set or unknown",
+            compared_blocks,
+        ),
+        of_chain(
+            "cosigner_compared_height",
+            "Last height whose block a member has compared; absent without rpc",
+            |chain| chain.compared_height,
         ),
         of_requests(
             "cosigner_missed_prevotes",
@@ -194,8 +210,8 @@ pub(super) static TABLE: LazyLock<[Metric; 44]> = LazyLock::new(|| {
         metric(
             "cosigner_finding",
             Gauge,
-            &["finding", "chain_id", "peer"],
-            "1 for each thing that is wrong though this node may be ready, as /status has them",
+            &["finding", "level", "chain_id", "peer"],
+            "1 for each thing that is wrong, here or at the member named by peer, as /status has them",
             findings,
         ),
         metric(
@@ -449,12 +465,37 @@ fn last_signed(sample: &Sample) -> Vec<Row> {
 }
 
 fn findings(sample: &Sample) -> Vec<Row> {
-    let row = |finding: &Finding| {
+    let is_known = |chain: &&String| sample.status.chains.iter().any(|it| it.id == **chain);
+    let labels = |finding: &Finding| {
+        let level = if finding.level == Level::Problem { "problem" } else { "warning" };
         let peer = finding.member.map(|id| id.to_string()).unwrap_or_default();
-        let chain = finding.chain_id.clone().unwrap_or_default();
-        row([finding.word.clone(), chain, peer], Value::Number(1))
+        let chain = finding.chain_id.as_ref().filter(is_known).cloned().unwrap_or_default();
+        [finding.word.clone(), level.to_owned(), chain, peer]
     };
-    sample.status.findings.iter().map(row).collect()
+    let series: BTreeSet<[String; 4]> = sample.status.findings.iter().map(labels).collect();
+    series.into_iter().map(|labels| row(labels, Value::Number(1))).collect()
+}
+
+/// Where the blocks are compared, they alone count: no vote is counted twice in a cluster.
+fn missed_precommits(sample: &Sample) -> Vec<Row> {
+    let of = |(chain, stats): (&ChainId, &ChainStats)| {
+        let mut chains = sample.status.chains.iter();
+        let missed = match chains.any(|it| it.id == chain.as_str() && it.compared_height.is_some())
+        {
+            true => sample.compared.get(chain).and_then(|it| it.get(&InBlock::Absent)).copied(),
+            false => stats.kinds.get("precommit").map(|kind| kind.missed),
+        };
+        row([chain], Value::Count(missed.unwrap_or(0)))
+    };
+    sample.request_stats.chains.iter().map(of).collect()
+}
+
+fn compared_blocks(sample: &Sample) -> Vec<Row> {
+    let of = |(chain, found): (&ChainId, &BTreeMap<InBlock, u64>)| {
+        let count = |vote| Value::Count(found.get(&vote).copied().unwrap_or(0));
+        InBlock::ALL.map(|vote| row([chain.as_str(), vote.word()], count(vote)))
+    };
+    sample.compared.iter().flat_map(of).collect()
 }
 
 fn validators_connected(sample: &Sample) -> Vec<Row> {

@@ -21,6 +21,8 @@ fn status(chain: &str, validator: &str) -> Status {
         cannot_sign: None,
         get_key: None,
         findings: vec![],
+        raft_failed: None,
+        peer_id: None,
         disk_free_bytes: Some(7 << 30),
         members: vec![],
         members_edition: None,
@@ -32,6 +34,12 @@ fn status(chain: &str, validator: &str) -> Status {
             valcons: String::new(),
             threshold: 1,
             members: 1,
+            holders: vec![1],
+            able: vec![1],
+            state_failed: false,
+            settings: BTreeMap::new(),
+            rpc: None,
+            compared_height: None,
             watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),
             ceiling: None,
             last_signed: Some(LastSigned {
@@ -72,6 +80,7 @@ fn sample(chain: &str, validator: &str) -> Sample {
     took.observe(Duration::from_millis(3));
     Sample {
         status: status(chain, validator),
+        compared: BTreeMap::new(),
         request_stats: RequestStats::new([&id], &["height_jump"]),
         faults: BTreeMap::new(),
         started: UnixMillis(1_500),
@@ -192,6 +201,8 @@ fn what_is_answered_is_counted_by_kind_result_and_reason() {
 fn every_kind_of_fault_of_every_other_member_is_there_from_the_start() {
     let mut sample = sample("c", "unix:///s");
     let member = |id| MemberStatus {
+        refusal: None,
+        misbehaved: None,
         id,
         address: String::new(),
         connected: true,

@@ -11,11 +11,11 @@ const HEADLINES = {
 // What `explain` calls a vote, by how the strip shows it. Everything else is a missed vote.
 const KINDS = {
   signed: "signed", late: "late", asked_late: "late", nil: "nil", denied: "denied",
-  forgotten: "unknown", not_reached: "unknown",
+  forgotten: "unknown", not_reached: "unknown", not_in_set: "unknown", behind: "late",
 };
 const NAMES = {
   missed: "missed", denied: "denied", late: "late", nil: "for no block",
-  unknown: "answered by a member that is away or was restarted",
+  unknown: "not due, or answered by a member that is away or was restarted",
 };
 const STEPS = { 1: "proposal", 2: "prevote", 3: "precommit" };
 // Without news for this long, the node or the way to it is gone.
@@ -105,12 +105,12 @@ function read(message) {
   return { own, all, validators: [...validators.values()], leader: all.find((member) => member.leads && member.connected)?.id ?? null };
 }
 
-function summary({ own, all }) {
+function summary({ own, all }, margin) {
   if (!own) return "";
   if (all.length === 1) return "This cosigner signs alone.";
   const there = `${all.filter((member) => member.connected).length} of ${all.length} cosigners are connected`;
   const needed = Math.max(...own.chains.map((chain) => chain.threshold));
-  return own.chains.length ? `${there}, ${needed} must sign.` : `${there}.`;
+  return own.chains.length ? `${there}, ${needed} must sign${margin ? `: ${margin}` : ""}.` : `${there}.`;
 }
 
 // The way of a vote in words.
@@ -227,9 +227,10 @@ function showCluster(message) {
     ? `cosigner ${view.own.version}${view.all.length > 1 ? ` · member ${message.me} of ${view.all.length}` : ""}`
     : "cosigner";
   show(byId("headline"), HEADLINES[message.level]);
-  show(byId("summary"), summary(view));
-  show(byId("concerns"), message.concerns.map(({ level, text, remedy }) =>
-    html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy))));
+  show(byId("summary"), summary(view, message.margin));
+  show(byId("concerns"), message.concerns.map(({ level, text, remedy, since, missed_votes: missed }) =>
+    html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy), " ",
+      html("small", {}, `Since ${clock(since * 1000).slice(0, 8)} UTC${missed ? `, ${missed} missed` : ""}`))));
   show(byId("way"), way(view));
   show(byId("drawing"), drawing(view));
   show(byId("members"), view.all.map((member) => row(member, view)));
@@ -292,11 +293,12 @@ function chain(id) {
   return made;
 }
 
-function showFacts({ id, watermark, ceiling, threshold, members: of, last_denied: denied }, now) {
+function showFacts({ id, watermark, ceiling, threshold, members: of, last_denied: denied, compared_height: compared }, now) {
   const mark = watermark ? `watermark ${watermark.height}/${watermark.round}/${watermark.step}` : "never signed";
   const { newest, facts: place } = chain(id);
   const facts = [mark, ceiling === null ? "no ceiling" : `ceiling ${ceiling}`];
   if (of > 1) facts.push(`${threshold} of ${of} sign`);
+  if (compared) facts.push(`blocks compared up to ${compared}`);
   if (newest) facts.unshift(`last vote ${ago(newest, now)}`);
   if (denied) facts.push(`last denied ${denied.height}, ${ago(denied.at * 1000, now)} (${denied.reason})`);
   show(place, facts.join(" · "));
@@ -304,7 +306,7 @@ function showFacts({ id, watermark, ceiling, threshold, members: of, last_denied
 
 const kindOf = (vote) => {
   const kind = KINDS[vote.verdict] ?? "missed";
-  return kind === "late" && vote.took_us === null ? "missed" : kind;
+  return vote.missed && kind !== "denied" ? "missed" : kind;
 };
 
 // From 0.1 ms at the bottom to 10 s at the top, each line ten times the one below.

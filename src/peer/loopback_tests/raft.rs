@@ -72,7 +72,7 @@ async fn a_member_of_another_list_is_refused() {
     let _two = world.start_with(two);
     let channels = RaftChannels::new(Arc::new(world.setup(1, world.cluster(1, 2)))).unwrap();
     let refused = channels.call(id(2), vec![1], PATIENCE).await.unwrap_err();
-    assert!(matches!(refused, RaftCallError::Refused { .. }), "{refused}");
+    assert!(matches!(refused, RaftCallError::OtherList { .. }), "{refused}");
 }
 
 #[tokio::test]

@@ -413,6 +413,8 @@ pub struct PeerSnapshot {
 pub struct ChainSnapshot {
     /// How many shares or grants a signature needs, with the present shares.
     pub threshold: Option<Threshold>,
+    /// The members that give them.
+    pub holders: BTreeSet<MemberId>,
     /// The highest H/R/S agreed to.
     pub watermark: Option<Hrs>,
     /// Nothing above this height is signed.

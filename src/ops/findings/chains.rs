@@ -1,0 +1,170 @@
+//! What is wrong with a chain: its validators, its votes, its blocks, and its settings on the members.
+
+use super::{Finding, NotReady};
+use crate::history::Vote;
+use crate::ops::status::{ChainStatus, Status, ValidatorStatus};
+use crate::ops::view::View;
+
+/// A chain without a vote for this long has stopped, or its node has. As in the alert `CosignerVotesStopped`.
+const LONGEST_QUIET_MS: u64 = 120_000;
+/// Where its pace is known, five heights are enough, but no less than this.
+const SHORTEST_QUIET_MS: u64 = 10_000;
+/// So many votes tell the pace of a chain.
+const PACE_VOTES: usize = 20;
+/// A denial of a height that is too far ahead counts for so long, in seconds.
+const DENIED_FOR: u64 = 120;
+
+pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Finding> {
+    let id = chain.id.as_str();
+    let votes = view.votes.get(id).map_or(&[][..], Vec::as_slice);
+    let mut findings = validators(view, own, id);
+    findings.extend(not_in_set(id, votes).or_else(|| stopped(view, id, votes)));
+    findings.extend(missed(id, votes, own.chains.len() > 1));
+    findings.extend(height_jump(view, id));
+    findings.extend(rpc_silent(view, id));
+    findings.extend(view.of_chain(id).filter_map(|(member, other)| settings(chain, member, other)));
+    findings.into_iter().map(|finding| finding.of_chain(id)).collect()
+}
+
+/// A chain without a validator, for all members or for some. Where a member has none at all, `no_validator` says so.
+fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
+    let is_there = |it: &ValidatorStatus| it.state != "dialling";
+    let is_ours = |it: &&ValidatorStatus| it.chain_id == chain;
+    let all = view.statuses().flat_map(|status| &status.validators);
+    let away = |whose: String, validator: &ValidatorStatus| {
+        let text = format!(
+            "{whose}chain {chain}: its validator at {} cannot be reached",
+            validator.address
+        );
+        Finding::warning(
+            "validator_away",
+            text,
+            "start that validator, or repair the network to it",
+        )
+    };
+    if !all.clone().filter(is_ours).any(is_there) {
+        let has_none =
+            |it: &Status| it.not_ready.iter().any(|it| it == NotReady::NoValidator.word());
+        // A member that gives no answer may have it.
+        let all_answer = own.members.len() <= view.statuses().count();
+        let finding = match all.clone().find(is_ours) {
+            _ if view.statuses().all(has_none) => None,
+            Some(validator) => Some(away(String::new(), validator)),
+            None if all_answer && all.count() > 0 => Some(Finding::warning(
+                "validator_away",
+                format!("chain {chain}: no member has a [[validator]] for it"),
+                "add one to cosigner.toml and restart, one cosigner after the other",
+            )),
+            None => None,
+        };
+        return finding.map(|finding| finding.problem_if(true)).into_iter().collect();
+    }
+    let of_member = |status: &Status| {
+        let mut ours = status.validators.iter().filter(is_ours);
+        let is_away = !ours.clone().any(is_there) && status.validators.iter().any(is_there);
+        let finding = away(format!("member {}: ", status.node_id), ours.next()?);
+        is_away.then(|| finding.of_member(status.node_id))
+    };
+    view.statuses().filter_map(of_member).collect()
+}
+
+fn not_in_set(chain: &str, votes: &[Vote]) -> Option<Finding> {
+    let last = votes.last().filter(|vote| vote.verdict == "not_in_set")?;
+    let text =
+        format!("{chain}: the validator is not in the validator set at height {}", last.height);
+    let remedy = "it is jailed, or not bonded: unjail it, or raise its stake. If it should be in the set, compare `cosigner address` with \
+                  the key that the chain has for it";
+    Some(Finding::warning("not_in_set", text, remedy).problem_if(true))
+}
+
+fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
+    let asked: Vec<u64> = votes.iter().filter_map(|vote| vote.at).collect();
+    // After a restart no vote may be known, but since when a validator could ask for one.
+    let connected = || {
+        let all = view.statuses().flat_map(|status| &status.validators);
+        let since = all.filter(|it| it.chain_id == chain).filter_map(|it| it.since);
+        Some(since.max()?.saturating_mul(1000))
+    };
+    let quiet = view.now.0.saturating_sub(asked.iter().copied().max().or_else(connected)?);
+    let mut apart: Vec<u64> =
+        asked.iter().zip(asked.iter().skip(1)).map(|(a, b)| b.saturating_sub(*a)).collect();
+    apart.sort_unstable();
+    // Not the median: a chain that makes no empty blocks has long pauses often.
+    let usual = apart.get(apart.len() * 9 / 10).filter(|_| asked.len() >= PACE_VOTES);
+    let limit = usual.map_or(u64::MAX, |usual| usual.saturating_mul(5));
+    let time = if quiet < 120_000 {
+        format!("{} s", quiet / 1000)
+    } else {
+        format!("{} min", quiet / 60_000)
+    };
+    let text = format!("{chain}: no validator has asked for a vote for {time}");
+    let remedy = "read the log of its node: the chain has stopped, the node is catching up or down, or the validator is jailed";
+    // One that waits for a vote asks for no other.
+    let is_waiting = |(_, it): (u16, &ChainStatus)| {
+        it.last_failed.as_ref().is_some_and(|last| {
+            last.at.saturating_mul(1000) > view.now.0.saturating_sub(SHORTEST_QUIET_MS)
+        })
+    };
+    let has_stopped = quiet > limit.clamp(SHORTEST_QUIET_MS, LONGEST_QUIET_MS)
+        && !view.of_chain(chain).any(is_waiting);
+    has_stopped.then(|| Finding::warning("votes_stopped", text, remedy).problem_if(true))
+}
+
+fn missed(chain: &str, votes: &[Vote], has_others: bool) -> Option<Finding> {
+    let missed: Vec<i64> =
+        votes.iter().filter(|vote| vote.missed).map(|vote| vote.height).collect();
+    let last = missed.last()?;
+    let text = format!("{chain}: {} of the last {} votes missed", missed.len(), votes.len());
+    let which = if has_others { format!(" --chain-id {chain}") } else { String::new() };
+    let remedy = format!("the last one is {last}: run `cosigner explain {last}{which}`");
+    // The newest votes may be signed, and their blocks still to come.
+    let newest = votes.iter().rev().take(3).find(|vote| vote.missed || vote.verdict != "forgotten");
+    Some(
+        Finding::warning("votes_missed", text, remedy)
+            .problem_if(newest.is_some_and(|it| it.missed)),
+    )
+}
+
+/// Such a height is in no strip of votes, and nothing is signed.
+fn height_jump(view: &View, chain: &str) -> Option<Finding> {
+    let all = view.of_chain(chain).map(|(_, it)| it);
+    let signed = all.clone().filter_map(|it| Some(it.last_signed.as_ref()?.at)).max();
+    let mut denials = all.filter_map(|it| it.last_denied.as_ref());
+    let is_now = |at: u64| Some(at) > signed && at.saturating_add(DENIED_FOR) > view.now.0 / 1000;
+    let denied = denials.find(|it| it.reason == "height_jump" && is_now(it.at))?;
+    let text = format!("{chain}: height {} is denied as too far ahead", denied.height);
+    let remedy = format!(
+        "check the clocks. If the chain is there, run `cosigner state raise --chain-id {chain} --height H` on each stopped cosigner, \
+         with a height that it has not reached"
+    );
+    Some(Finding::warning("height_jump", text, remedy).problem_if(true))
+}
+
+/// Each member that has `rpc` has asked in vain.
+fn rpc_silent(view: &View, chain: &str) -> Option<Finding> {
+    let all = view.of_chain(chain).filter_map(|(_, it)| it.rpc.as_ref());
+    let silent: Vec<_> =
+        all.map(|rpc| Some((&rpc.url, rpc.silent.as_ref()?))).collect::<Option<_>>()?;
+    let (url, why) = silent.first()?;
+    let text = format!(
+        "{chain}: its blocks are not compared with the votes, because {url} does not tell ({why})"
+    );
+    let remedy = "start that node, let its RPC listen where the cosigners reach it, or correct `rpc` in cosigner.toml";
+    Some(Finding::warning("rpc_silent", text, remedy))
+}
+
+fn settings(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Finding> {
+    let differs = |(name, ours): (&String, &String)| {
+        let theirs = other.settings.get(name).filter(|theirs| *theirs != ours)?;
+        Some(format!("{name} = {theirs} there, {ours} here"))
+    };
+    let differences: Vec<String> = own.settings.iter().filter_map(differs).collect();
+    let text = format!(
+        "chain {}: the settings of member {member} differ: {}",
+        own.id,
+        differences.join("; ")
+    );
+    let remedy = "give its [[chain]] the same lines in each cosigner.toml, and restart those that you have changed";
+    (!differences.is_empty())
+        .then(|| Finding::warning("settings_differ", text, remedy).of_member(member))
+}

@@ -36,5 +36,7 @@ pub use load::{
 };
 pub use lost_writes::{note_lost_writes, noted_lost_writes};
 use member_list::write_member_list;
-pub use member_list::{MemberChange, NewMember, change_member_list};
+pub use member_list::{
+    MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
+};
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};

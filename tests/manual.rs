@@ -289,7 +289,7 @@ fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
     for waiting in ["10.0.0.11", "10.0.0.12"] {
         assert!(
             machines
-                .run(waiting, &format!("{} 2>&1 || true", threshold.trim_end()))
+                .run(waiting, &format!("{} 2>&1", threshold.trim_end()))
                 .contains("waits for its own operator")
         );
     }

@@ -19,6 +19,7 @@ mod cluster_sizes;
 mod doctor;
 mod drain;
 mod encrypted_keys;
+mod ended_chains;
 mod equal_validators;
 mod explain;
 mod extensions;

@@ -70,10 +70,10 @@ fn a_cluster_signs_while_its_shares_are_renewed_and_former_ones_are_of_no_use() 
         for threshold in ["3", "2"] {
             let change = ["--chain-id", CHAIN, "--threshold", threshold];
             for (id, waits_for) in [(1, "member 2"), (2, "member 3")] {
-                let refused = reshare(&cluster, id, &change).unwrap_err();
+                let said = holders::waits(&cluster, id, &change);
                 assert!(
-                    refused.contains(&format!("{waits_for} refuses: waits for its own operator")),
-                    "{refused}"
+                    said.contains(&format!("{waits_for} waits for its own operator")),
+                    "{said}"
                 );
             }
             let said = reshare(&cluster, 3, &change).unwrap();

@@ -6,7 +6,7 @@ use std::io;
 use std::net::{SocketAddr, TcpListener};
 
 use crate::backend::KeyFault;
-use crate::config::KeySource;
+use crate::config::{KeySource, Settings};
 use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
     load, read_beside,
@@ -48,12 +48,14 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let mut loaded = match load(home, &overrides) {
         Err(LoadError::Home(HomeError::InUse { .. })) => {
             read_beside(home, &overrides)?;
+            warn_of_addresses(&home.settings(&overrides)?);
             return super::print(&summary_beside_node(home));
         }
         other => other?,
     };
     check_disk_of(&loaded)?;
     super::warn(&variables::unread(&loaded.settings));
+    warn_of_addresses(&loaded.settings);
     if let Some(node) = &loaded.settings.node {
         try_listen("[node] listen", node.listen)?;
     }
@@ -73,6 +75,13 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         }
         None => Ok(()),
     }
+}
+
+fn warn_of_addresses(settings: &Settings) {
+    let doubts = settings.validators.iter().filter_map(|validator| {
+        Some(format!("the validator address {} {}", validator.address, validator.address.doubt()?))
+    });
+    super::warn(&doubts.collect::<Vec<_>>());
 }
 
 /// What can be said while a node runs with this home.

@@ -3,6 +3,7 @@
 //! replace` change them later.
 
 mod change;
+mod drop_key;
 mod lines;
 mod replace;
 
@@ -42,6 +43,7 @@ pub(super) enum MemberCommand {
     Join(change::JoinArgs),
     Remove(change::RemoveArgs),
     Replace(replace::Args),
+    DropKey(drop_key::Args),
 }
 
 /// Make the identity of a new member, and print the line by which the others know it
@@ -88,6 +90,7 @@ pub(super) fn run(home: &Home, command: &MemberCommand) -> Result<(), Failure> {
         MemberCommand::Join(args) => change::join(home, args),
         MemberCommand::Remove(args) => change::remove(home, args),
         MemberCommand::Replace(args) => replace::run(home, args),
+        MemberCommand::DropKey(args) => drop_key::run(home, args),
     }
 }
 

@@ -30,7 +30,7 @@ pub(super) const SIGNS_ON: &str =
 /// example, still are the key: delete these backups, and make new ones of keys/.
 ///
 /// The threshold, and who holds shares, protect the key from a member that was broken into. So run it with the same
-/// --threshold, --add, --remove or --replace on every member: the last run does it.
+/// --threshold, --add, --remove or --replace on every member: the last run does it, and the others end with 0, too.
 ///
 /// After a failure the shares from before go on signing; run the same command again, and it finishes.
 #[derive(Debug, clap::Args)]
@@ -107,6 +107,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let with = with.collect::<Result<_, Failure>>()?;
     let request = ControlRequest::RenewShares { chain, threshold: args.threshold, with, without };
     let made = follow(home, &request, SIGNS_ON)?;
+    if made.is_empty() {
+        return super::print("No shares have changed.\n");
+    }
     let shown: String = made.iter().map(show).collect();
     super::print(&format!(
         "{shown}Now back up keys/ of each member, and delete the former backups.\n"

@@ -1,5 +1,7 @@
 //! `start`.
 
+use std::time::{Duration, Instant};
+
 use rustix::io::Errno;
 use rustix::mm::{MlockAllFlags, mlockall};
 use rustix::process::{
@@ -7,8 +9,8 @@ use rustix::process::{
 };
 use tracing::warn;
 
-use crate::config::{ConfigError, LogFormat, Settings};
-use crate::home::{Home, load};
+use crate::config::{ConfigError, LogFormat, Overrides, Settings};
+use crate::home::{Home, HomeError, LoadError, Loaded, load};
 use crate::keystore::remove_former;
 use crate::node::{self, leave_out_all, note_older_disk};
 use crate::ops::{LogError, LogStyle, init_log};
@@ -22,6 +24,9 @@ const FEWEST_FILES: u64 = 512;
 
 /// Programs that a node starts for its credentials may look at each file that they could have.
 const MOST_FILES: u64 = 4096;
+
+/// How long a start waits for another process to let the home go.
+const COMMAND_ENDS: Duration = Duration::from_secs(2);
 
 /// Run the node until SIGTERM or SIGINT
 ///
@@ -84,12 +89,25 @@ fn start(home: &Home, args: &Args) -> Result<(), Failure> {
             "this process may open too few files: set LimitNOFILE=1024 in its unit (a container: --ulimit nofile=1024)"
         );
     }
-    let loaded = load(home, &overrides)?;
+    let loaded = load_when_free(home, &overrides)?;
     // Only now: keys/ is whole, and nobody else uses this home.
     if let Err(why) = remove_former(&home.keys()) {
         warn!(%why, "`cosigner keys` was interrupted, and what it left could not be removed");
     }
     Ok(node::run(loaded)?)
+}
+
+/// `doctor` and `config check` have the home for a moment. A start that was refused for that would not be repeated.
+fn load_when_free(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
+    let began = Instant::now();
+    loop {
+        match load(home, overrides) {
+            Err(LoadError::Home(HomeError::InUse { .. })) if began.elapsed() < COMMAND_ENDS => {
+                std::thread::sleep(COMMAND_ENDS / 40);
+            }
+            loaded => return loaded,
+        }
+    }
 }
 
 /// Whoever takes the last chain out of a node alone may give its key to another signer.

@@ -158,3 +158,19 @@ pub enum CustodyError {
     #[error("{} not these shares", members_and_verb(.0, "has", "have"))]
     NotAtAll(Vec<MemberId>),
 }
+
+impl CustodyError {
+    /// Nothing has failed: the operator of this member has agreed to a change, and others have yet to. Returns what to tell him.
+    #[must_use]
+    pub fn waits_for_others(&self) -> Option<String> {
+        let not_agreed = Self::NotAgreed.to_string();
+        match self {
+            Self::Leaves => Some(self.to_string()),
+            Self::Members(all) if all.iter().all(|(_, why)| why.ends_with(&not_agreed)) => {
+                let each = all.iter().map(|(member, _)| format!("member {member} {not_agreed}"));
+                Some(format!("this member agrees; {}", each.collect::<Vec<_>>().join("; ")))
+            }
+            _ => None,
+        }
+    }
+}

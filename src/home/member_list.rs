@@ -9,7 +9,8 @@ use crate::fs::replace;
 use crate::keystore::Keystore;
 use crate::protocol::Certificates;
 use crate::store::Store;
-use crate::types::{CertificatePin, Cluster, Member, MemberId, name_members};
+use crate::types::{CertificatePin, ChainId, Cluster, ClusterKey, Member, MemberId, name_members};
+use crate::watermark::{Fault, peek};
 
 use super::load::{certificates, moved};
 use super::{Home, HomeLock, LoadError, forget_incarnations, open_keys, write_certificates};
@@ -70,7 +71,8 @@ impl MemberChange {
                 let holders: Vec<MemberId> = leaving.iter().filter(holds).copied().collect();
                 if !holders.is_empty() {
                     return Err(format!(
-                        "{} still has a share: take it away with `cosigner reshare --remove` first",
+                        "{} still has a share: take it away with `cosigner reshare --remove` first. If that leaves a chain as it is, \
+                         see `cosigner member drop-key --help`",
                         name_members(&holders)
                     ));
                 }
@@ -89,7 +91,8 @@ impl MemberChange {
         node: &NodeSettings,
     ) -> Result<NextList, String> {
         let (_, known) = certificates(home, list, node.id).map_err(text)?;
-        let next = self.apply(list, &known, node.id)?.unwrap_or_else(|| list.clone());
+        let next = self.apply(&without_ended_whole_keys(home, list), &known, node.id)?;
+        let next = next.unwrap_or_else(|| list.clone());
         if let Some(id) = node.addresses.keys().find(|id| !next.members().contains_key(id)) {
             return Err(format!(
                 "[node] addresses in {} names member {id}, which leaves: delete that address first",
@@ -108,6 +111,40 @@ pub(super) struct NextList {
     /// The same with the addresses of the settings, as the next start would use it.
     pub(super) used: Cluster,
     certificates: Certificates,
+}
+
+/// Whether this member has started without a chain, and would again: it signs nothing with this key.
+fn has_ended(home: &Home, key: &ClusterKey) -> bool {
+    let settings = home.settings(&Overrides::default());
+    let is_out = settings.is_ok_and(|settings| settings.chains.iter().all(|it| it.id != key.chain));
+    is_out
+        && match peek(&home.watermarks(), &key.chain, &key.public_key.id()) {
+            Ok(stored) => stored.record.elsewhere().is_some(),
+            Err(why) => matches!(why.fault, Fault::Missing),
+        }
+}
+
+/// Around a whole key no member joins or leaves. So the key of a chain that has ended leaves the list when they do.
+#[must_use]
+pub fn without_ended_whole_keys(home: &Home, list: &Cluster) -> Cluster {
+    let ended = list.keys().values().filter(|key| key.threshold.is_none() && has_ended(home, key));
+    ended.fold(list.clone(), |list, key| list.without_key(&key.chain))
+}
+
+/// The next edition of the list, without the key of a chain that has ended.
+///
+/// # Errors
+/// A sentence that says why it cannot go.
+pub fn list_without_key(home: &Home, list: Cluster, chain: &ChainId) -> Result<Cluster, String> {
+    let key =
+        list.keys().get(chain).ok_or_else(|| format!("the list has no key of chain {chain}"))?;
+    if !has_ended(home, key) {
+        return Err(format!(
+            "chain {chain} has not ended here: take it out of cosigner.toml, and start this cosigner once without it"
+        ));
+    }
+    let serial = list.serial().saturating_add(1);
+    Ok(list.without_key(chain).as_edition(serial))
 }
 
 /// One above the highest, so that no number is soon somebody else's; then the lowest that is free.

@@ -16,13 +16,16 @@ use super::engine_thread::wall;
 use super::event::{EngineStatus, Event};
 use super::share_calls::{self, OtherMembers};
 use super::unserved_key::unserved_key;
-use crate::custody::{Adoption, Bytes, Generation, Local, Member, Shard, Vault, Wish};
+use crate::custody::{
+    Adoption, Bytes, CustodyError, Generation, Local, Member, Shard, Vault, Wish,
+};
 use crate::frost::SigningShare;
 use crate::home::{
     HeldGeneration, KeyShares, KnownShares, MemberChange, PresentShares, RunningHome, generation_of,
 };
 use crate::privval::Dialect;
-use crate::signing::{ChainKey, ChainKeyError, Input};
+use crate::protocol::KnownSigners;
+use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
 use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
 
@@ -98,6 +101,7 @@ impl Order {
                 if chain.is_some() && wish.changes_holders() {
                     return Err("all keys have the same holders: leave --chain-id out".to_owned());
                 }
+                let is_one = chain.is_some();
                 let chains = match chain {
                     Some(chain) => vec![ChainId::new(chain).map_err(text)?],
                     None => maker.vault().split_chains().await?,
@@ -107,8 +111,22 @@ impl Order {
                     maker.agree(chain, &wish).await.map_err(text)?;
                 }
                 for chain in chains {
-                    let renewed = maker.renew(&chain, &wish, &say).await;
-                    made(&renewed.map_err(|why| format!("chain {chain}: {why}"))?);
+                    match maker.renew(&chain, &wish, &say).await {
+                        Ok(key) => made(&key),
+                        // Such a key signs nothing any more, and must not hold up the others.
+                        Err(why @ CustodyError::TooFew { .. })
+                            if !is_one && !maker.vault().serves(&chain) =>
+                        {
+                            say(format!(
+                                "chain {chain} is left as it is: {why}. If it has ended, run `cosigner member drop-key {chain}` on \
+                             each cosigner"
+                            ))
+                        }
+                        Err(why) => {
+                            let waits = why.waits_for_others().filter(|_| wish != Wish::default());
+                            return waits.map(say).ok_or_else(|| format!("chain {chain}: {why}"));
+                        }
+                    }
                 }
             }
         }
@@ -119,7 +137,7 @@ impl Order {
 impl Vault for HomeVault {
     async fn look(&self, chain: &ChainId) -> Result<Local, String> {
         let (chain, is_proven) = (chain.clone(), self.status().await?.snapshot.recovery.is_none());
-        let serves = self.dialects.contains_key(&chain);
+        let serves = self.serves(&chain);
         self.blocking(move |home, known| {
             let cluster = home.home.cluster().map_err(text)?;
             let in_force = generation_of(&cluster, &chain);
@@ -192,7 +210,7 @@ impl Vault for HomeVault {
 
     async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, String> {
         // Also what is promised, and not yet written.
-        let stored = if self.dialects.contains_key(chain) {
+        let stored = if self.serves(chain) {
             Some(self.written(chain, 0).await?)
         } else {
             let chain = chain.clone();
@@ -210,7 +228,7 @@ impl Vault for HomeVault {
         let malformed = || "was told something that is no watermark".to_owned();
         let told = records.iter().map(|it| Stored::from_bytes(&it.0).ok_or_else(malformed));
         let told: Vec<Stored> = told.collect::<Result<_, _>>()?;
-        let served = self.dialects.contains_key(chain);
+        let served = self.serves(chain);
         let (name, now) = (chain.clone(), wall());
         let own = self.blocking(move |home, _| home.watermark(&name)).await?;
         // One lie must not stop the key for good, so the second highest counts.
@@ -246,7 +264,7 @@ impl Vault for HomeVault {
 
     async fn take_settings(&self, chain: &ChainId, lines: String) -> Result<(), String> {
         // A process that serves the chain has settings that its operator knows.
-        if self.dialects.contains_key(chain) {
+        if self.serves(chain) {
             return Ok(());
         }
         let chain = chain.clone();
@@ -269,6 +287,11 @@ impl HomeVault {
         Self { home, me, dialects, events, known: Arc::default() }
     }
 
+    /// Whether this process signs for a chain.
+    fn serves(&self, chain: &ChainId) -> bool {
+        self.dialects.contains_key(chain)
+    }
+
     /// Members join or leave. Returns the list as this member uses it from now on.
     pub(super) async fn change_members(&self, change: MemberChange) -> Result<Cluster, String> {
         // What others answer to a state recovery may name former members.
@@ -282,9 +305,19 @@ impl HomeVault {
         self.count_change().await?;
         let next = self.blocking(move |home, known| {
             known.clear();
-            home.open()?.change_members(&change)
+            Ok((home.home.cluster().map_err(text)?, home.open()?.change_members(&change)?))
         });
-        let next = next.await?;
+        let (before, next) = next.await?;
+        // No state recovery waits any more for those who could sign with a key that has left the list.
+        let dropped = before.keys().keys().filter(|chain| !next.keys().contains_key(chain));
+        for key in dropped
+            .filter_map(|chain| unserved_key(self.me, &before, chain, &KnownShares::default()))
+        {
+            self.tell_engine(Input::Unserved(
+                UnservedKey { signers: KnownSigners::default(), ..key },
+                None,
+            ))?;
+        }
         self.tell_engine(Input::Members(next.members().keys().copied().collect()))?;
         // The engine has taken it when it answers the next question.
         self.status().await?;

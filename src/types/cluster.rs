@@ -123,7 +123,7 @@ pub enum ClusterError {
     /// Members around a whole key approve by majority, and all must have the same list for that.
     #[error(
         "the key of chain {0} is a whole one, around which no member joins or leaves: make a new cluster around it with \
-         `cosigner init`"
+         `cosigner init`. If that chain has ended, take it out of cosigner.toml, and restart"
     )]
     WholeKey(ChainId),
 }
@@ -210,6 +210,13 @@ impl Cluster {
         let name = self.name.or_else(|| (!has_all).then(|| self.members_hash()));
         let members = self.members.values().cloned().collect();
         Self::checked(name, self.serial.saturating_add(1), members, keys)
+    }
+
+    /// The same edition without the key of a chain.
+    #[must_use]
+    pub fn without_key(mut self, chain: &ChainId) -> Self {
+        self.keys.remove(chain);
+        self
     }
 
     /// The same list as this edition.

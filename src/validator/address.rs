@@ -44,6 +44,27 @@ impl Address {
         }
     }
 
+    /// Why this is probably not the address that was meant. It is dialled all the same.
+    #[must_use]
+    pub fn doubt(&self) -> Option<&'static str> {
+        let is_short = |host: &str| {
+            let parts = host.split('.');
+            parts.clone().count() < 4 && parts.flat_map(str::bytes).all(|it| it.is_ascii_digit())
+        };
+        match self {
+            _ if self.is_every_interface() => Some(
+                "names every interface, so this machine is dialled: write the address of the validator's machine",
+            ),
+            Self::Tcp(at) if is_short(at.host()) => Some(
+                "has fewer than four numbers, which the system fills with zeros (10.0.1 is 10.0.0.1): write all four",
+            ),
+            Self::Unix(path) if path.to_string_lossy().contains('$') => {
+                Some("has a $, and no variable is expanded here: write the whole path")
+            }
+            _ => None,
+        }
+    }
+
     /// The same address with a relative socket path taken from `home`.
     #[must_use]
     pub fn within(self, home: &Path) -> Self {
@@ -241,6 +262,17 @@ mod tests {
         let refused = refusal("tcp://0c1958bf30b10fc358fceb9797c79cc204eb510a@node1:26658");
         assert!(refused.contains("write tcp://node1:26658, without the peer id"));
         assert!(refusal("unix://~/cometbft.sock").starts_with(": ~ is not expanded here"));
+    }
+
+    #[test]
+    fn what_is_probably_not_meant_is_doubted_and_taken() {
+        let doubt = |text: &str| text.parse::<Address>().unwrap().doubt().unwrap_or_default();
+        assert!(doubt("tcp://10.0.1:26659").contains("four numbers"));
+        assert!(doubt("tcp://0.0.0.0:26659").contains("every interface"));
+        assert!(doubt("unix://$HOME/privval.sock").contains("no variable"));
+        for plain in ["tcp://10.0.0.1:1", "tcp://node1:1", "tcp://[::1]:1", "unix:///run/a.sock"] {
+            assert_eq!(doubt(plain), "", "{plain}");
+        }
     }
 
     #[test]

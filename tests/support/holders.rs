@@ -17,7 +17,8 @@ pub fn told(home: &Path, args: &[&str], word: &str) -> String {
     let mut command = command();
     command.args(args).arg("--home").arg(home).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut running = command.stderr(Stdio::piped()).spawn().unwrap();
-    writeln!(running.stdin.take().unwrap(), "{word}").unwrap();
+    // One that asks for nothing may have ended.
+    let _ = writeln!(running.stdin.take().unwrap(), "{word}");
     let done = running.wait_with_output().unwrap();
     let said = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
     assert!(done.status.success(), "{args:?}: {said}");
@@ -32,13 +33,20 @@ pub fn reshare(cluster: &Cluster, id: usize, args: &[&str]) -> Result<String, St
     if done.status.success() { Ok(text(done.stdout)) } else { Err(text(done.stderr)) }
 }
 
+/// The same where other operators have yet to agree, which is no failure: all that it says.
+pub fn waits(cluster: &Cluster, id: usize, args: &[&str]) -> String {
+    let said = told(cluster.home(id), &[&["reshare"], args].concat(), "");
+    assert!(said.contains("No shares have changed") && !said.contains("refuses"), "{said}");
+    said
+}
+
 /// The operators of all these members want the same; the last run does it.
 pub fn all_reshare(cluster: &Cluster, ids: &[usize], args: &[&str]) -> String {
     let (last, others) = ids.split_last().unwrap();
     for id in others {
-        let refused = reshare(cluster, *id, args).unwrap_err();
+        let said = waits(cluster, *id, args);
         let waits = ["waits for its own operator", "run the same command on one that keeps"];
-        assert!(waits.iter().any(|why| refused.contains(why)), "{refused}");
+        assert!(waits.iter().any(|why| said.contains(why)), "{said}");
     }
     reshare(cluster, *last, args).unwrap()
 }

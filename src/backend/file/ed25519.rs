@@ -47,8 +47,9 @@ impl Ed25519Secret {
                     return Ok(Self::Seed(seed));
                 }
                 let expected = expected.ok_or(
-                    "its 64 bytes are not a seed with its public key; they can be an expanded key (tmkms), or \
-                     damaged, and only the public key tells: set public_key for this chain",
+                    "its 64 bytes are not a seed with its public key; they can be an expanded key (tmkms, `cosigner share \
+                     combine`), or damaged, and only the public key tells: set public_key for this chain, or give \
+                     `cosigner init` the flag --public-key",
                 )?;
                 Self::expanded(first, second, expected.as_bytes())?.ok_or_else(|| {
                     format!(

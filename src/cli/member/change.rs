@@ -5,7 +5,10 @@ use crate::cli::provision::{next_steps, write_joining};
 use crate::cli::running::change_in_node;
 use crate::cli::state::now;
 use crate::cli::{Failure, print};
-use crate::home::{Home, HomeError, MemberChange, NewMember, change_member_list, known_members};
+use crate::home::{
+    Home, HomeError, MemberChange, NewMember, change_member_list, known_members,
+    without_ended_whole_keys,
+};
 use crate::node::ControlRequest;
 use crate::types::MemberId;
 
@@ -77,7 +80,8 @@ pub(super) fn add(home: &Home, args: &AddArgs) -> Result<(), Failure> {
 fn changed(home: &Home, change: &MemberChange) -> Result<String, Failure> {
     let known = known_members(home)?.ok_or_else(|| Failure::usage("this node signs alone"))?;
     // Say what cannot be before anything is asked.
-    change.apply(&home.cluster()?, &known.certificates, known.me).map_err(Failure::usage)?;
+    let list = without_ended_whole_keys(home, &home.cluster()?);
+    change.apply(&list, &known.certificates, known.me).map_err(Failure::usage)?;
     match home.lock() {
         Ok(lock) => change_member_list(home, &lock, change)?,
         Err(HomeError::InUse { .. }) => {

@@ -1,0 +1,119 @@
+//! The key of a chain that has ended keeps nobody from joining or leaving, and does not come back with those who join.
+
+use std::fs;
+use std::time::Duration;
+
+use cosigner::keystore::Keystore;
+use cosigner::types::ChainId;
+
+use crate::findings::edit;
+use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::holders::{admit, all_reshare, join, leave, reshare, told};
+use crate::support::{key, wait};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const ENDED: &str = "ended-1";
+
+/// A 2-of-3 cluster that had a second chain, which this command has added, and has started without it.
+fn after_the_end(add: &[&str]) -> (Cluster, Asker) {
+    let mut asker = Asker::listen();
+    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
+    asker.verify_with(cluster.public_key());
+    let file = cluster.directory().join("ended.json");
+    key::write_throwaway(&file);
+    let homes = cluster.ids().into_iter().map(|id| cluster.home(id).to_owned());
+    let mut adding = command();
+    adding
+        .args(add)
+        .arg(file)
+        .args(["--chain-id", ENDED, "--state-height", "9", "--join"])
+        .args(homes);
+    let added = adding.output().unwrap();
+    assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
+    for id in cluster.ids() {
+        edit(&cluster, id, |text| {
+            let mut all: toml::Table = text.parse().unwrap();
+            all["chain"].as_array_mut().unwrap().retain(|it| it["id"].as_str() != Some(ENDED));
+            all.to_string()
+        });
+    }
+    cluster.start_all();
+    cluster.wait_all_ready();
+    (cluster, asker)
+}
+
+const SPLIT: [&str; 4] = ["split-key", "--threshold", "2", "--key-file"];
+
+#[track_caller]
+fn signs(asker: &mut Asker, height: i64) {
+    let ending = asker.ask(&Ask::new(Kind::Precommit, height, [1; 32]), PATIENCE);
+    assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+}
+
+fn reboot(cluster: &mut Cluster, id: usize) {
+    cluster.terminate(id);
+    cluster.reboot(id);
+    cluster.start(id);
+    cluster.wait_ready(id);
+}
+
+#[test]
+fn a_whole_key_leaves_the_list_when_members_change() {
+    let (mut cluster, mut asker) = after_the_end(&["init", "--backend", "file", "--path"]);
+    join(&mut cluster, &asker.address());
+    leave(&mut cluster, &[3]);
+    assert!(!fs::read_to_string(cluster.home(1).join("cluster.toml")).unwrap().contains(ENDED));
+    // Member 2 was not restarted, and names no signer that has left.
+    reboot(&mut cluster, 1);
+    signs(&mut asker, 1);
+}
+
+#[test]
+fn a_split_key_with_too_few_shares_is_passed_over_and_can_be_dropped() {
+    let (mut cluster, mut asker) = after_the_end(&SPLIT);
+    for id in [2, 3] {
+        cluster.terminate(id);
+        let keys = Keystore::open(&cluster.home(id).join("keys")).unwrap();
+        keys.forget_all(&ChainId::new(ENDED).unwrap()).unwrap();
+        drop(keys);
+        cluster.start(id);
+        cluster.wait_ready(id);
+    }
+    let said = told(cluster.home(1), &["reshare"], "");
+    assert!(said.contains(&format!("`cosigner member drop-key {ENDED}`")), "{said}");
+    assert!(join(&mut cluster, &asker.address()).1.contains("3-of-4"));
+    for id in cluster.ids() {
+        cluster.terminate(id);
+        told(cluster.home(id), &["member", "drop-key", ENDED], ENDED);
+        cluster.start(id);
+        cluster.wait_ready(id);
+    }
+    leave(&mut cluster, &[3]);
+    reboot(&mut cluster, 1);
+    signs(&mut asker, 1);
+}
+
+#[test]
+fn a_chain_that_all_have_taken_out_stays_out_on_a_machine_that_gets_its_first_share() {
+    let (mut cluster, _asker) = after_the_end(&SPLIT);
+    let is_out = |cluster: &Cluster, id| {
+        let shown = told(cluster.home(id), &["state", "show"], "");
+        let mut of_chain = shown.split("chain ").filter(|it| it.starts_with(ENDED));
+        let settings = fs::read_to_string(cluster.home(id).join("cosigner.toml")).unwrap();
+        of_chain.next().unwrap().contains("handed over") && !settings.contains(ENDED)
+    };
+    let (new, address) = admit(&mut cluster);
+    all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]);
+    assert!(is_out(&cluster, new));
+
+    // Its shares are lost, as those of a machine that is replaced, and it gets new ones.
+    cluster.terminate(3);
+    let keys = Keystore::open(&cluster.home(3).join("keys")).unwrap();
+    keys.forget_all(&ChainId::new(ENDED).unwrap()).unwrap();
+    drop(keys);
+    cluster.start(3);
+    let renew = || reshare(&cluster, 1, &["--chain-id", ENDED]);
+    wait::until(PATIENCE, || format!("{:?}", renew()), || renew().is_ok());
+    assert!(is_out(&cluster, 3));
+}

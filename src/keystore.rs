@@ -257,8 +257,8 @@ impl Keystore {
         };
         let held = held.ok_or_else(|| {
             KeystoreError::Unfit(format!(
-                "{}: no share of the key of chain {chain}; \
-                 remove that [[chain]] from cosigner.toml, or use the home that `split-key` wrote for it",
+                "{}: no share of the key of chain {chain}. If this member has left the cluster, never start it again, and destroy \
+                 its home. Otherwise remove that [[chain]] from cosigner.toml, or use the home that `split-key` wrote for it",
                 self.path.display()
             ))
         })?;

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_disk};
-use crate::support::holders::{admit, all_reshare, leave};
+use crate::support::holders::{admit, all_reshare, join, leave, told};
 use crate::support::{disk, gave, key, wait};
 use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, MemberId, PublicKey};
@@ -790,16 +790,20 @@ fn repairing_a_watermark_does_not_take_a_chain_back_from_another_signer() {
     let image = cluster.directory().join("image");
     disk::copy(cluster.home(1), &image);
     disk::damage(&disk::watermark_file(cluster.home(1)), &[40]);
-    // Damaged, and then older than this machine has seen it.
-    for height in ["10", "11"] {
+    // Damaged; older than this machine has seen it; restored with a reboot.
+    for height in ["9", "10", "11"] {
         let said = done(&cluster, 1, &["raise", "--height", height]);
         assert!(said.contains("handed over to another signer, and stays so"), "{said}");
         assert!(done(&cluster, 1, &["show"]).contains("handed over"));
-        if height == "10" {
+        if height != "11" {
             disk::copy(&image, cluster.home(1));
         }
+        if height == "10" {
+            cluster.reboot(1);
+        }
     }
-    assert!(done(&cluster, 1, &["raise", "--height", "11"]).contains("It signs again"));
+    let said = done(&cluster, 1, &["raise", "--height", "11"]);
+    assert!(said.contains("is taken back now") && said.contains("It signs again"), "{said}");
     cluster.start(1);
     signs(&mut asker, 12, 1);
 }
@@ -822,4 +826,42 @@ fn a_chain_whose_file_could_not_be_read_when_it_was_taken_out_must_be_raised() {
     done(&cluster, 1, &["raise", "--height", "9"]);
     cluster.start(1);
     signs(&mut asker, 10, 1);
+}
+
+/// Members 2 and 3 have left, and were started again without the chain. The disk of 1 goes back to before 4 and 5 joined.
+#[test]
+fn members_that_have_left_prove_no_disk() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    signs(&mut asker, 10, 1);
+    let image = disk::snapshot(&mut cluster, 1, ".", "image");
+    cluster.wait_all_ready();
+    for leaving in [2, 3] {
+        join(&mut cluster, &asker.address());
+        let mut ids = cluster.running();
+        ids.sort_by_key(|id| *id != leaving);
+        all_reshare(&cluster, &ids, &["--remove", &leaving.to_string()]);
+        cluster.terminate(leaving);
+        let stay = cluster.running();
+        stay.iter().for_each(|id| {
+            drop(told(cluster.home(*id), &["member", "remove", &leaving.to_string()], ""))
+        });
+    }
+    signs(&mut asker, 20, 1);
+    stop_all(&mut cluster);
+    disk::copy(&image, cluster.home(1));
+    cluster.reboot(1);
+    for id in [2, 3] {
+        crate::findings::edit(&cluster, id, |text| {
+            let mut all: toml::Table = text.parse().unwrap();
+            all.retain(|table, _| !["chain", "validator"].contains(&table));
+            all.to_string()
+        });
+        cluster.start(id);
+    }
+    cluster.start(1);
+    let has_answers =
+        || cluster.try_status(1).filter(|it| it["fence"]["answered"] != serde_json::json!([]));
+    wait::some(PATIENCE, || cluster.log(1), has_answers);
+    refuses(&mut asker, 20, 2);
+    assert!(cluster.fenced(1).is_some(), "{}", cluster.log(1));
 }

@@ -14,8 +14,7 @@ use crate::frost::SigningShare;
 use crate::fs::{read_text, replace, sync};
 use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, KeystoreError, StoredKeys};
 use crate::types::{
-    ChainId, Cluster, ClusterKey, Hrs, KeyId, MemberId, PublicKey, Threshold, UnixMillis,
-    always_meet,
+    ChainId, Cluster, ClusterKey, Hrs, KeyId, MemberId, Threshold, UnixMillis, always_meet,
 };
 use crate::watermark::{
     Elsewhere, Fault, Mark, Record, Stored, Told, WatermarkFile, file_name, merge, merge_records,
@@ -195,7 +194,7 @@ impl KeyShares<'_> {
     ) -> Result<Generation, String> {
         let (cluster, chain) = (self.home.cluster().map_err(text)?, key.chain.clone());
         if !cluster.keys().contains_key(&chain) {
-            self.begin_watermark(&chain, &key.public_key, last_signed, now)?;
+            self.begin_watermark(&key, last_signed, now)?;
         }
         // I1: of all generations of which this member gives shares, two signing sets must have a member in common.
         let known = self.known(&cluster, &chain)?.held.into_values();
@@ -236,6 +235,7 @@ impl KeyShares<'_> {
         let holders = |key: &ClusterKey| key.verifying_shares.keys().copied().collect();
         let present: Option<BTreeSet<MemberId>> = cluster.keys().get(chain).map(holders);
         let former = present.filter(|present| *present != holders(&key));
+        let key_id = key.public_key.id();
         let next = cluster.with_key(key).map_err(text)?;
         if generation_of(&next, chain) != Some(generation) {
             return Err(none(chain));
@@ -255,7 +255,13 @@ impl KeyShares<'_> {
         if !is_new || !has_share {
             return Ok(None);
         }
-        self.count_as_served(chain)?;
+        // Those who held the key have taken its chain out: another signer may have it.
+        let is_out = |stored: Stored| stored.record.elsewhere().is_some();
+        if cluster.keys().contains_key(chain)
+            && recorded(self.home, chain, &key_id)?.is_some_and(is_out)
+        {
+            return Ok(None);
+        }
         Ok(self.serve_from_next_start(chain).err())
     }
 
@@ -308,7 +314,11 @@ impl KeyShares<'_> {
         let threshold = listed.threshold.ok_or_else(|| none(chain))?;
         let key = listed.public_key.id();
         let own = recorded(self.home, chain, &key)?.map(|stored| stored.record);
-        let told = records.iter().map(|it| Told::by_holder(it.clone(), own.as_ref()));
+        // Before its first share, this member cannot have left the chain out itself: it goes by what the holders have done.
+        let has_share = self.keystore.has_share(chain).map_err(text)?;
+        let told = records
+            .iter()
+            .map(|it| Told::by_holder(it.clone(), own.as_ref().filter(|_| has_share)));
         let told: Vec<Told> = told.collect();
         let merged = merge_records(own.as_ref(), &told, threshold, now);
         let record = merged.or_else(|| own.clone()).unwrap_or_else(|| Record::never_signed(now));
@@ -326,15 +336,21 @@ impl KeyShares<'_> {
     /// Nothing up to `last_signed` is signed. A watermark that is there is only raised (I2).
     fn begin_watermark(
         &self,
-        chain: &ChainId,
-        key: &PublicKey,
+        listed: &ClusterKey,
         last_signed: Option<Hrs>,
         now: UnixMillis,
     ) -> Result<(), String> {
-        let key = key.id();
+        let (chain, key) = (&listed.chain, listed.public_key.id());
         let own = recorded(self.home, chain, &key)?.map(|stored| stored.record);
         let mark = last_signed.map(Mark::bytes_unknown);
-        let Some(record) = merge(own.as_ref(), [mark.as_ref()], now) else { return Ok(()) };
+        // Nobody has taken out a key that gets its first shares: this member has only heard of it before it had it.
+        let is_left_out = listed.generation == 1
+            && own.as_ref().is_some_and(|own| own.elsewhere() == Some(Elsewhere::LeftOut));
+        let own = own.map(|own| if is_left_out { own.with_elsewhere(None) } else { own });
+        let merged = merge(own.as_ref(), [mark.as_ref()], now);
+        let Some(record) = merged.or_else(|| own.clone().filter(|_| is_left_out)) else {
+            return Ok(());
+        };
         self.write_watermark(chain, &key, own.is_none(), &record)
     }
 
@@ -351,19 +367,6 @@ impl KeyShares<'_> {
         }
         let (mut file, ..) = WatermarkFile::open(&dir, chain, key).map_err(text)?;
         file.write(record).map(drop).map_err(text)
-    }
-
-    /// Those who sign for a chain have just given this member its first share: nobody has left it out here.
-    fn count_as_served(&self, chain: &ChainId) -> Result<(), String> {
-        let cluster = self.home.cluster().map_err(text)?;
-        let key = cluster.keys().get(chain).ok_or_else(|| none(chain))?.public_key.id();
-        let stored = recorded(self.home, chain, &key)?;
-        if stored.and_then(|it| it.record.elsewhere()) != Some(Elsewhere::LeftOut) {
-            return Ok(());
-        }
-        let (mut file, ..) =
-            WatermarkFile::open(&self.home.watermarks(), chain, &key).map_err(text)?;
-        file.set_elsewhere(None).map_err(text)
     }
 
     fn serve_from_next_start(&self, chain: &ChainId) -> Result<(), String> {

@@ -242,7 +242,8 @@ pub fn has_started_alone(home: &Home, chain: &ChainId, key: &KeyId) -> bool {
 }
 
 /// How often the watermark of a chain was written in this boot.
-fn lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
+#[must_use]
+pub fn lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
     writes_known(&BootRecordPlaces::of(home, None), home)
         .remove(&file_name(chain, key))
         .unwrap_or(0)

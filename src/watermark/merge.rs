@@ -84,8 +84,8 @@ fn elsewhere(own: Option<&Record>, told: &[Told], threshold: Threshold) -> Optio
     let serving: Vec<&Record> =
         told.iter().filter(|it| is_serving(it)).map(|it| &it.record).collect();
     let (t, others) = (usize::from(threshold.t()), usize::from(threshold.n()).saturating_sub(1));
-    // They sign without this one, or all of them wait for it.
-    if serving.len() >= t.min(others).max(1) {
+    // They sign without this one, or all of them wait for it. One alone may have a disk from before the chain was taken out.
+    if serving.len() >= t.min(others).max(2) {
         return None;
     }
     let tellers = tellers(told, threshold, |record| record.elsewhere().is_some());
@@ -303,7 +303,7 @@ mod tests {
     #[test]
     fn what_limits_a_signature_travels_with_what_was_signed() {
         // 2-of-3 and 3-of-5: nobody may lie. 3-of-4: one may. 3-of-3: there, two cannot tell anything where one has lost it.
-        let table: [(u16, u16, &str, &[&str], &str); 46] = [
+        let table: [(u16, u16, &str, &[&str], &str); 47] = [
             (2, 3, "5a", &["5a|70"], "5a|70"),
             (2, 3, "5a|60", &["5a|70", "5a"], "="),
             (2, 3, "5a|80", &["6a|70", "5a|60"], "6a|60"),
@@ -356,6 +356,8 @@ mod tests {
             (2, 3, "5a|x", &["5a", "5a"], "="),
             (2, 3, "5a", &["5a|x", "5a", "5a"], "="),
             (3, 4, "5a|o", &["6a", "6a", "5a"], "6a"),
+            // The only other one may be the one whose disk went back.
+            (2, 2, "5a|o", &["5a"], "="),
         ];
         for (t, n, before, told, expected) in table {
             let threshold = Threshold::new(t, n).unwrap();

@@ -46,10 +46,10 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let chain = &args.chain_id;
     if args.to.is_some() {
-        let out = out_of(args, chain);
-        if out.symlink_metadata().is_ok() {
-            return Err(exists(&out));
-        }
+        // Whatever refuses does so before the chain counts as handed over.
+        let (taken, _) = prepare(home, args, chain)?;
+        taken.list.keys().get(chain).map_or(Ok(()), horcrux::check_numbers)?;
+        drop(taken);
         // Another program signs with it next.
         let taken = take_state(home)?;
         if let Some(key) = taken.keys.get(chain) {
@@ -64,23 +64,32 @@ fn out_of(args: &Args, chain: &ChainId) -> PathBuf {
     args.out.clone().unwrap_or_else(|| format!("{chain}_shard.json").into())
 }
 
-fn export(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
+fn no_share(chain: &ChainId, why: &str) -> Failure {
+    Failure::usage(format!("chain {chain}: this home has no share of its key to export{why}"))
+}
+
+/// Takes a home that has a share of the chain, and names the file to write.
+fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(TakenHome, PathBuf), Failure> {
     let taken = TakenHome::take(home.root())?;
-    let no_share = |why| {
-        Failure::usage(format!("chain {chain}: this home has no share of its key to export{why}"))
-    };
     let listed = taken.list.keys().get(chain);
-    let listed = listed.ok_or_else(|| no_share(": cluster.toml does not have this chain"))?;
+    let listed =
+        listed.ok_or_else(|| no_share(chain, ": cluster.toml does not have this chain"))?;
     if listed.threshold.is_none() {
-        return Err(no_share(": the key is whole, and cosigner.toml says where it is"));
+        return Err(no_share(chain, ": the key is whole, and cosigner.toml says where it is"));
     }
     if !taken.keystore.has_share(chain)? {
-        return Err(no_share(""));
+        return Err(no_share(chain, ""));
     }
     let out = out_of(args, chain);
     if out.symlink_metadata().is_ok() {
         return Err(exists(&out));
     }
+    Ok((taken, out))
+}
+
+fn export(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
+    let (taken, out) = prepare(home, args, chain)?;
+    let no_share = |why| no_share(chain, why);
     if args.to == Some(Program::Horcrux) {
         let held = taken.keystore.keys(&taken.list, [chain])?;
         let held = held.get(chain).ok_or_else(|| no_share(""))?;

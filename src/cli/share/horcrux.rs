@@ -20,7 +20,7 @@ use crate::fs::read_text;
 use crate::home::Home;
 use crate::keystore::HeldShare;
 use crate::node::{ControlRequest, Shard};
-use crate::types::{ChainId, Height, Hrs, MemberId, PublicKey};
+use crate::types::{ChainId, ClusterKey, Height, Hrs, MemberId, PublicKey};
 use crate::watermark::{Dialect, Mark, Record, highest, peek};
 
 /// A program whose shards are shares.
@@ -146,6 +146,19 @@ fn read(path: &Path) -> Result<(MemberId, PublicKey, SigningShare), Failure> {
     Ok((member, PublicKey::ed25519(bytes), share))
 }
 
+/// Refuses holders that Horcrux could not number.
+pub(super) fn check_numbers(listed: &ClusterKey) -> Result<(), Failure> {
+    let holders: Vec<u16> = listed.verifying_shares.keys().map(|member| member.get()).collect();
+    if (1..).zip(&holders).all(|(number, holder)| number == *holder) {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "Horcrux numbers its cosigners from 1 without a gap, and the shares of chain {} are those of {holders:?}: let a new cosigner \
+         join, which gets the lowest free number, and the one with the highest leave. Nothing was written",
+        listed.chain
+    )))
+}
+
 /// Writes this member's share as a shard of Horcrux.
 pub(super) fn export(
     home: &Home,
@@ -154,17 +167,6 @@ pub(super) fn export(
     held: &HeldShare,
     out: &Path,
 ) -> Result<(), Failure> {
-    let listed = taken.list.keys().get(chain);
-    let holders: Vec<u16> = listed
-        .into_iter()
-        .flat_map(|key| key.verifying_shares.keys().map(|member| member.get()))
-        .collect();
-    if (1..).zip(&holders).any(|(number, holder)| number != *holder) {
-        return Err(Failure::refused(format!(
-            "Horcrux numbers its cosigners from 1 without a gap, and the shares of chain {chain} are those of {holders:?}: let a \
-             new cosigner join, which gets the lowest free number, and the one with the highest leave. Nothing was written"
-        )));
-    }
     let share = held.share.to_bytes();
     let pub_key = BASE64.encode([PROTOBUF.as_slice(), held.public_key.as_bytes()].concat());
     let private_shard = Zeroizing::new(BASE64.encode(share.as_slice()));

@@ -1,13 +1,17 @@
 //! `state raise`.
 
+use std::io::{self, IsTerminal as _};
+
 use crate::home::{Home, TakenState, take_state};
-use crate::node::{NodeError, above_lone_writes, check_lone_disk, record_lone_disk};
+use crate::node::{NodeError, above_lone_writes, check_lone_disk, lone_writes, record_lone_disk};
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
     Elsewhere, Fault, FileError, Opened, Record, Stored, WatermarkFile, list, peek,
 };
 
-use super::{ASKS_NEXT, SET_CEILING_AGAIN, before_writing, height, key_of, now, refused, words};
+use super::{
+    ASKS_NEXT, SET_CEILING_AGAIN, before_writing, confirm, height, key_of, now, refused, words,
+};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 
@@ -19,6 +23,8 @@ use crate::cli::address::chain_id;
 ///
 /// Raise all cosigners of a cluster to the same height. One that stays lower continues to sign below H, and the
 /// others do not sign with it until the chain is above H.
+///
+/// This takes back a chain that was handed over to another signer: stop that one for good first. On a terminal it asks.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -39,18 +45,28 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
     let (chain, height) = (&chain, args.height);
     let before = look(home, chain, &key, height)?;
-    let went_back = has_gone_back(home, &taken, chain)?;
+    let went_back = may_have_gone_back(home, &taken, chain, &key)?;
     // Whoever repairs a file, as a refusal has told him to, has not said that the other signer has stopped.
     let stays_handed_over = before.is_handed_over && (before.is_damaged || went_back);
     let floor = Record::floor(height, now())
         .with_elsewhere(stays_handed_over.then_some(Elsewhere::HandedOver));
+    let takes_back = before.is_handed_over && !stays_handed_over;
+    if takes_back && io::stdin().is_terminal() {
+        let what = "was handed over to another signer, and this takes it back. If that one has stopped for good";
+        confirm(format_args!("Chain {chain} {what}, type the chain id: "), chain.as_str())?;
+    }
     write(home, &taken, chain, &key, &floor)?;
-    let next = match stays_handed_over {
-        true => STAYS_HANDED_OVER.to_owned(),
-        false => format!("It signs again once the chain is above {height}."),
+    let signs = format!("It signs again once the chain is above {height}.");
+    let next = match (stays_handed_over, takes_back) {
+        (true, _) => STAYS_HANDED_OVER.to_owned(),
+        (_, true) => format!("{TAKEN_BACK}\n{signs}"),
+        _ => signs,
     };
     let others = match taken.state {
         None => format!("\n{SET_CEILING_AGAIN}"),
+        Some(_) if stays_handed_over => {
+            format!(" Leave the other cosigners as they are.\n{ASKS_NEXT}")
+        }
         Some(_) => {
             format!(" Raise the other cosigners of this cluster to {height}, too.\n{ASKS_NEXT}")
         }
@@ -62,7 +78,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     ))
 }
 
-const STAYS_HANDED_OVER: &str = "The watermark is repaired, but the chain was handed over to another signer, and stays so. To take it \
+const TAKEN_BACK: &str = "WARNING: the chain was handed over to another signer, and is taken back now. If that signer still runs, do not start \
+     this cosigner with the chain: take it out of cosigner.toml.";
+
+const STAYS_HANDED_OVER: &str = "The watermark is raised, but the chain was handed over to another signer, and stays so. To take it \
      back, stop that signer for good, and run this again, with a height that the chain has not reached by then.";
 
 /// Also of a chain that is not in the settings any more, if this home still has its watermark: state recovery may
@@ -132,16 +151,21 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
     Ok(Before { words, is_damaged: true, is_handed_over })
 }
 
-/// Whether a node alone has forgotten signatures of this chain, which raising mends. Refuses beside a process that signs with one of
-/// its keys.
-fn has_gone_back(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<bool, Failure> {
+/// Whether a node alone has forgotten signatures of this chain, which raising mends, or nothing since a reboot can tell. Refuses beside
+/// a process that signs with one of its keys.
+fn may_have_gone_back(
+    home: &Home,
+    taken: &TakenState,
+    chain: &ChainId,
+    key: &KeyId,
+) -> Result<bool, Failure> {
     if taken.state.is_some() {
         return Ok(false);
     }
     match check_lone_disk(&taken.keys, home) {
         Err(why @ NodeError::Running(_)) => Err(why.into()),
-        Err(NodeError::DiskWentBack(lost)) => Ok(lost.concerns(chain)),
-        _ => Ok(false),
+        Err(NodeError::DiskWentBack(lost)) if lost.concerns(chain) => Ok(true),
+        _ => Ok(lone_writes(home, chain, key) == 0),
     }
 }
 

@@ -133,7 +133,8 @@ fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
     let (home, chain) = (shell(&home.display().to_string()), shell(chain.as_str()));
     let others = match fault {
         Fault::Missing => {
-            ". If this disk was put back from a copy, raise the other chains of this home, too (`cosigner state raise`)"
+            ". If this disk was put back from a copy, raise the other chains of this home, too (`cosigner state raise`). If another \
+             signer has one of them now, take that out of cosigner.toml instead"
         }
         _ => ". If another signer has this chain now, take it out of cosigner.toml instead",
     };

@@ -12,7 +12,7 @@ use crate::protocol::{
 use crate::types::{
     CertificatePin, ChainId, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis,
 };
-use crate::watermark::Told;
+use crate::watermark::{Elsewhere, Told};
 
 /// The answers to the state recovery of one incarnation.
 pub(super) struct RecoveryAnswers {
@@ -281,9 +281,18 @@ impl RecoveryAnswers {
 
     /// What the answers that count tell of one chain and key.
     pub(super) fn told(&self, chain: &ChainId, key: &KeyId, now: UnixMillis) -> Vec<Told> {
-        let all = self.counted_answers().flat_map(|given| &given.watermarks);
-        let of = all.filter(|reported| reported.chain == *chain && reported.key == *key);
-        of.map(|reported| reported.told(now)).collect()
+        let all = self
+            .counted_answers()
+            .flat_map(|given| given.watermarks.iter().map(move |it| (given, it)));
+        let of = all.filter(|(_, reported)| reported.chain == *chain && reported.key == *key);
+        let told = |(given, reported): (&Given, &KnownWatermark)| {
+            // A member that has joined counts every chain as left out until it has a share. That says nothing of those who sign.
+            let has_no_share = given.signers.members.is_empty() && reported.is_idle;
+            let elsewhere =
+                reported.elsewhere.filter(|it| !has_no_share || *it != Elsewhere::LeftOut);
+            KnownWatermark { elsewhere, ..reported.clone() }.told(now)
+        };
+        of.map(told).collect()
     }
 
     /// The highest incarnation of each other member in any answer. Each is signed by its member.

@@ -3,8 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::answers::{PassedOver, Progress, RecoveryAnswers};
-use crate::protocol::{KnownSigners, RecoveryAnswer, RecoveryBody, SignedIncarnation};
-use crate::types::{CertificatePin, ChainId, Incarnation, MemberId};
+use crate::protocol::{
+    KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, SignedIncarnation,
+};
+use crate::types::{CertificatePin, ChainId, Incarnation, KeyId, MemberId, UnixMillis};
+use crate::watermark::{Elsewhere, Record};
 
 fn id(number: u64) -> MemberId {
     MemberId::new(number).unwrap()
@@ -274,4 +277,25 @@ fn who_has_lost_its_share_does_not_know_who_has_signed_since() {
     });
     let steps: Vec<Progress> = steps.collect();
     assert_eq!(steps, [Wait, Wait, Enough], "only the last one says that it has left");
+}
+
+#[test]
+fn only_who_has_a_share_can_have_left_a_chain_out() {
+    let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+    let told = |holders: &[u64], elsewhere| {
+        let mut answer = given(&[]);
+        let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else { panic!() };
+        let record = Record::never_signed(UnixMillis(0)).with_elsewhere(Some(elsewhere));
+        watermarks.push(KnownWatermark {
+            is_idle: true,
+            ..KnownWatermark::of(chain.clone(), key, &record, 0)
+        });
+        signers.members = holders.iter().map(|member| id(*member)).collect();
+        let mut answers = RecoveryAnswers::new(id(ME), 2, ASKED);
+        answers.answer(id(2), answer, &BTreeMap::new());
+        answers.told(&chain, &key, UnixMillis(0))[0].record.elsewhere()
+    };
+    assert_eq!(told(&[1, 2, 3], Elsewhere::LeftOut), Some(Elsewhere::LeftOut));
+    assert_eq!(told(&[], Elsewhere::LeftOut), None);
+    assert_eq!(told(&[], Elsewhere::HandedOver), Some(Elsewhere::HandedOver));
 }

@@ -76,8 +76,14 @@ impl UnservedChains {
 
     /// The members that can have signed with each key.
     pub(super) fn signers(&self) -> impl Iterator<Item = KnownSigners> + '_ {
-        let held = self.keys.values().filter(|key| !key.signers.members.is_empty());
-        held.map(|key| key.signers.clone())
+        self.keys.iter().filter_map(|(id, key)| {
+            if !key.signers.members.is_empty() {
+                return Some(key.signers.clone());
+            }
+            // Shares are over here, so this member may have left: as of a chain that is served, it does not know who has signed since.
+            let has_left = self.records.get(id).is_some_and(|record| record.lowest() > 0);
+            has_left.then(|| KnownSigners { is_changing: true, ..KnownSigners::default() })
+        })
     }
 
     /// What others are told of each file.

@@ -326,7 +326,8 @@ mod tests {
         };
         let all = question("c", 6, 7, false);
         assert_eq!((all.events.len(), all.oldest, all.newest, all.since), (4, 5, 9, 7));
-        assert_eq!(question("c", 0, i64::MAX, true).events.len(), 5);
+        history.add(&chain, &event::tests::written(9, 2));
+        assert_eq!(question("c", 0, i64::MAX, true).events.len(), 10, "none of a prevote");
         assert_eq!(question("other", 0, i64::MAX, false), Remembered::default());
     }
 

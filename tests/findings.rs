@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
-use crate::support::holders::{reshare, told};
+use crate::support::holders::{admit, reshare, told};
 use crate::support::{disk, key, wait};
 
 /// The machine may be busy with other work.
@@ -424,4 +424,47 @@ fn a_validator_that_stops_asking_and_the_heights_that_it_has_left_out_are_named(
     }
     (0..100).for_each(|_| day.signs());
     day.is_well();
+}
+
+#[test]
+fn a_member_that_joins_is_told_each_step_and_takes_over_the_settings() {
+    let mut day = Day::prepared(Shape::new(2, 3).chain_setting("bech32_prefix", "osmo")).started();
+    let (new, _) = admit(&mut day.cluster);
+    let finding = found(&day.cluster, new, "no_key");
+    assert!(!finding.contains("keygen"), "{finding}");
+    for id in day.cluster.ids() {
+        day.run(id, &finding, "reshare --add", 0);
+    }
+    for (id, word) in [(new, "no_key"), (1, "member_unable")] {
+        let says = || found(&day.cluster, id, word);
+        wait::until(PATIENCE, says, || says().contains("restart it"));
+    }
+    day.restart_with(new, |same| same);
+    day.is_well();
+    assert!(said(&day.cluster, new, &["address"]).contains("osmovalcons"));
+}
+
+#[test]
+fn a_vote_that_has_waited_for_an_outage_is_missed_and_the_outage_is_its_cause() {
+    let mut day = Day::begin();
+    let holder = day.cluster.holder().unwrap();
+    let others: Vec<usize> = day.cluster.ids().into_iter().filter(|id| *id != holder).collect();
+    others.iter().for_each(|id| day.cluster.kill(*id));
+    let (cluster, asker) = (&mut day.cluster, &mut day.asker);
+    std::thread::scope(|scope| {
+        scope.spawn(|| asker.ask(&Ask::new(Kind::Precommit, 2, [7; 32]), PATIENCE));
+        // It is logged after 10 s.
+        let is_long = || cluster.log(holder).contains("nothing can be signed:");
+        wait::until(PATIENCE, || cluster.log(holder), is_long);
+        others.iter().for_each(|id| cluster.start(*id));
+    });
+    day.height = 2;
+    day.is_well_but(&["votes_missed"]);
+    let finding = found(&day.cluster, others[0], "votes_missed");
+    let explained = day.run(others[0], &finding, "explain 2", 0);
+    assert!(
+        explained.contains("cannot be reached") && !explained.contains("in time"),
+        "{explained}"
+    );
+    assert!(said(&day.cluster, holder, &["explain", "--missed"]).starts_with("2  late"));
 }

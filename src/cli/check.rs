@@ -13,7 +13,7 @@ use crate::home::{
 };
 use crate::node::{NodeError, check_disk_of};
 use crate::privval::Version;
-use crate::service::KeyFacts;
+use crate::service::{Identity, KeyFacts};
 use crate::types::ChainId;
 use crate::watermark::Record;
 
@@ -48,14 +48,14 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let mut loaded = match load(home, &overrides) {
         Err(LoadError::Home(HomeError::InUse { .. })) => {
             read_beside(home, &overrides)?;
-            warn_of_addresses(&home.settings(&overrides)?);
+            warn_of_doubts(&home.settings(&overrides)?);
             return super::print(&summary_beside_node(home));
         }
         other => other?,
     };
     check_disk_of(&loaded)?;
     super::warn(&variables::unread(&loaded.settings));
-    warn_of_addresses(&loaded.settings);
+    warn_of_doubts(&loaded.settings);
     if let Some(node) = &loaded.settings.node {
         try_listen("[node] listen", node.listen)?;
     }
@@ -77,11 +77,20 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 }
 
-fn warn_of_addresses(settings: &Settings) {
+fn warn_of_doubts(settings: &Settings) {
     let doubts = settings.validators.iter().filter_map(|validator| {
         Some(format!("the validator address {} {}", validator.address, validator.address.doubt()?))
     });
-    super::warn(&doubts.collect::<Vec<_>>());
+    let expiry = service_expiry(settings).map(|what| format!("{what}: {REPLACE_CERTIFICATE}"));
+    super::warn(&doubts.chain(expiry).collect::<Vec<_>>());
+}
+
+pub(super) const REPLACE_CERTIFICATE: &str = "replace the file of tls_cert, and restart";
+
+/// What is to be said of the age of the certificate of `[service]`.
+pub(super) fn service_expiry(settings: &Settings) -> Option<String> {
+    let tls = settings.service.as_ref()?.tls.as_ref()?;
+    Identity::read(&tls.certificate, &tls.key).ok()?.expiry(super::state::now())
 }
 
 /// What can be said while a node runs with this home.

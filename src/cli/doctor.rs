@@ -18,6 +18,7 @@ use crate::home::{
 use crate::node::check_disk_of;
 use crate::ops::{Status, VERSION};
 
+use super::check::{REPLACE_CERTIFICATE, service_expiry};
 use super::failure::{Exit, Failure};
 use super::running::{Running, RunningArgs};
 use super::state::now;
@@ -89,6 +90,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         report.findings.extend(look_at_disk(&home.state(), places.all().next()));
     }
     if let Some(settings) = &settings {
+        let expiry = service_expiry(settings);
+        report
+            .findings
+            .extend(expiry.map(|what| Finding::warning(HOME, what, REPLACE_CERTIFICATE)));
         let (chains, watermarks) = (&settings.chains, home.watermarks());
         let of_chains = chains.iter().filter_map(|chain| chain.rpc.as_ref());
         let rpcs = args.rpc.iter().chain(of_chains.filter(|_| args.rpc.is_empty()));

@@ -49,6 +49,7 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
     }
     list.table("ops", file.get("ops"));
     list.put("listen", quoted(settings.ops_listen.map_or_else(String::new, |ops| ops.to_string())));
+    list.put("hosts", settings.ops_hosts.clone().map(|hosts| Value::from(hosts).to_string()));
     list.table("log", file.get("log"));
     list.put("level", quoted(settings.log.level.as_str()));
     list.put(

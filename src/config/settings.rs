@@ -37,6 +37,8 @@ pub struct Settings {
     pub node: Option<NodeSettings>,
     /// Where `/livez`, `/readyz`, `/healthz`, `/status` and `/metrics` are served; `None` if switched off.
     pub ops_listen: Option<SocketAddr>,
+    /// The names by which that may be asked, besides addresses and `localhost`; `None` for any.
+    pub ops_hosts: Option<Vec<String>>,
     /// Logging.
     pub log: LogSettings,
     /// The chains, each once. A node alone without a service has at least one; a member may wait for its first key.
@@ -132,6 +134,7 @@ struct Node {
 #[serde(deny_unknown_fields, expecting = "a table [ops]")]
 struct Ops {
     listen: Option<Parsed<OpsListen>>,
+    hosts: Option<Vec<String>>,
 }
 
 #[derive(Deserialize)]
@@ -185,7 +188,7 @@ impl Settings {
             level: log.level.map(|level| level.0).unwrap_or_default(),
             format: log.format.map(|format| format.0).unwrap_or_default(),
         });
-        let ops = raw.ops.and_then(|ops| ops.listen);
+        let (ops, ops_hosts) = raw.ops.map_or((None, None), |ops| (ops.listen, ops.hosts));
         let ops_listen = ops.map_or(Some(DEFAULT_OPS), |listen| listen.0.0);
         let node = raw.node.map(|node| NodeSettings {
             id: node.id.0,
@@ -206,7 +209,7 @@ impl Settings {
         let validators = validators(raw.validator, &chains, &place)?;
         let identity = raw.noise.and_then(|noise| noise.identity);
         let noise_identity = root.join(identity.unwrap_or_else(|| DEFAULT_IDENTITY.into()));
-        Ok(Self { node, ops_listen, log, chains, validators, noise_identity, service })
+        Ok(Self { node, ops_listen, ops_hosts, log, chains, validators, noise_identity, service })
     }
 
     /// Whether a validator has to know who we are.

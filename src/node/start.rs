@@ -109,14 +109,17 @@ fn unserved_keys(me: MemberId, cluster: &Cluster, shares: &StoredShares) -> Vec<
     all.filter_map(|(chain, shares)| unserved_key(me, cluster, chain, shares)).collect()
 }
 
+/// The port of health and metrics, and the names by which it may be asked.
+type OpsPort = (std::net::TcpListener, Option<Vec<String>>);
+
 /// Opens the ports of health and metrics, and of the gRPC service.
 fn open_ports(
     settings: &Settings,
     service: Option<&LoadedService>,
-) -> Result<[Option<std::net::TcpListener>; 2], NodeError> {
+) -> Result<(Option<OpsPort>, Option<std::net::TcpListener>), NodeError> {
     let ops = settings.ops_listen.map(|ops| listen::open("[ops] listen", ops)).transpose()?;
     let service = service.map(|it| listen::open("[service] listen", it.listen)).transpose()?;
-    Ok([ops, service])
+    Ok((ops.map(|listener| (listener, settings.ops_hosts.clone())), service))
 }
 
 /// A process whose disk is known to be current keeps the last incarnation.
@@ -180,7 +183,7 @@ impl Node {
         // changes anything on the disk.
         let signals = Signals::new().map_err(NodeError::System)?;
         let Loaded { home, settings, membership, chains, noise_identity, service, lock } = loaded;
-        let [ops, service_listener] = open_ports(&settings, service.as_ref())?;
+        let (ops, service_listener) = open_ports(&settings, service.as_ref())?;
         // The channels between the two runtimes.
         let (events, event_queue) = unbounded_channel();
         let (raft_commands, commands) = unbounded_channel();
@@ -305,7 +308,7 @@ impl Node {
     fn serve_operators(
         &self,
         home: &Home,
-        listener: Option<std::net::TcpListener>,
+        port: Option<OpsPort>,
         raft: &watch::Receiver<Option<Raft>>,
         service: Option<&RunningService>,
         keepers: Keepers,
@@ -332,9 +335,9 @@ impl Node {
         let control_socket = ControlSocket::open(home, handler);
         tokio::spawn(systemd::report(source.clone()));
         tokio::spawn(present::answer(questions, source.clone()));
-        if let Some(listener) = listener {
+        if let Some((listener, hosts)) = port {
             let listener = TcpListener::from_std(listener).map_err(NodeError::System)?;
-            tokio::spawn(ops::serve(listener, source, stopped(self.stop.subscribe())));
+            tokio::spawn(ops::serve(listener, hosts, source, stopped(self.stop.subscribe())));
         }
         Ok((control_socket, drain_calls))
     }

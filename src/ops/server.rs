@@ -1,11 +1,15 @@
 //! The page at `/`, and `/livez`, `/readyz`, `/healthz`, `/status` and `/metrics` over HTTP.
 
 use std::future::Future;
+use std::net::IpAddr;
+use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{Query, State};
+use axum::extract::{Query, Request, State};
 use axum::http::StatusCode;
-use axum::http::header::CONTENT_TYPE;
+use axum::http::header::{CONTENT_TYPE, HOST};
+use axum::http::uri::Authority;
+use axum::middleware::{Next, from_fn_with_state};
 use axum::response::{IntoResponse as _, Response};
 use axum::routing::get;
 use axum::{Json, Router};
@@ -56,9 +60,10 @@ pub trait Source: Clone + Send + Sync + 'static {
     fn view(&self) -> impl Future<Output = View> + Send;
 }
 
-/// Serves until the shutdown resolves.
+/// Serves until the shutdown resolves. With `hosts`, only to callers that ask for one of these names, an address or `localhost`.
 pub async fn serve<S: Source>(
     listener: TcpListener,
+    hosts: Option<Vec<String>>,
     source: S,
     shutdown: impl Future<Output = ()> + Send + 'static,
 ) {
@@ -74,7 +79,8 @@ pub async fn serve<S: Source>(
         .route("/explain", get(explain::<S>))
         .route("/missed", get(missed::<S>))
         .with_state(source.clone())
-        .merge(Router::new().route("/events", get(live::events)).with_state(live.clone()));
+        .merge(Router::new().route("/events", get(live::events)).with_state(live.clone()))
+        .layer(from_fn_with_state(Arc::new(hosts), check_host));
     // Streams have no end of their own, and the server waits for all answers.
     let shutdown = async move {
         shutdown.await;
@@ -84,6 +90,26 @@ pub async fn serve<S: Source>(
         () = connections::serve(listener, router, shutdown) => (),
         never = live.sample(source) => match never {},
     }
+}
+
+/// A site whose name is pointed at this address is the same origin to a browser, and could read everything.
+async fn check_host(
+    State(hosts): State<Arc<Option<Vec<String>>>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let asked =
+        request.headers().get(HOST).and_then(|host| Authority::try_from(host.as_bytes()).ok());
+    let is_known = |hosts: &Vec<String>| {
+        let name = asked.as_ref().map_or("localhost", Authority::host);
+        let mut names = hosts.iter().map(String::as_str).chain(["localhost"]);
+        name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
+            || names.any(|it| it.eq_ignore_ascii_case(name))
+    };
+    if hosts.iter().all(is_known) {
+        return next.run(request).await;
+    }
+    (StatusCode::FORBIDDEN, "this name is not in [ops] hosts of cosigner.toml\n").into_response()
 }
 
 /// Waits for the signing engine.
@@ -164,7 +190,6 @@ async fn metrics<S: Source>(State(source): State<S>) -> Result<Response, Unavail
 #[cfg(test)]
 mod tests {
     use std::net::SocketAddr;
-    use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering};
 
     use serde_json::{Value, json};
@@ -221,11 +246,16 @@ mod tests {
 
     impl Running {
         async fn start() -> Self {
+            Self::for_hosts(None).await
+        }
+
+        async fn for_hosts(hosts: Option<Vec<String>>) -> Self {
             let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
             let (address, source) = (listener.local_addr().unwrap(), Fake::default());
             let (stop, stopped) = oneshot::channel();
             let samples = Arc::clone(&source.0);
-            let served = tokio::spawn(serve(listener, source, async { drop(stopped.await) }));
+            let served =
+                tokio::spawn(serve(listener, hosts, source, async { drop(stopped.await) }));
             Self { address, stop, served, samples }
         }
 
@@ -267,6 +297,28 @@ mod tests {
         let mut text = String::new();
         lines.into_inner().read_to_string(&mut text).await.unwrap();
         assert!(text.contains("all is well") && text.contains("/readyz"), "{text}");
+    }
+
+    #[tokio::test]
+    async fn with_hosts_no_other_name_gets_an_answer() {
+        let running = Running::for_hosts(Some(vec!["signer.internal".to_owned()])).await;
+        let address = running.address;
+        for (host, status) in [
+            ("evil.example", 403),
+            ("Signer.internal:1", 200),
+            ("localhost", 200),
+            ("[::1]:2223", 200),
+            ("10.0.0.1", 200),
+        ] {
+            let mut stream = TcpStream::connect(address).await.unwrap();
+            stream
+                .write_all(format!("GET /status HTTP/1.0\r\nHost: {host}\r\n\r\n").as_bytes())
+                .await
+                .unwrap();
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer).await.unwrap();
+            assert!(answer.starts_with(&format!("HTTP/1.0 {status}")), "{host}: {answer}");
+        }
     }
 
     #[tokio::test]

@@ -5,19 +5,21 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use rustls::crypto::ring;
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::sign::CertifiedKey;
 use rustls::version::{TLS12, TLS13};
 use rustls::{CertificateError, Error, ServerConfig};
+use webpki::{EndEntityCert, KeyUsage};
 
 use super::callers::Callers;
 use crate::backend::{SecretFileError, read_secret_file};
 use crate::peer;
 use crate::protocol::pin_of;
-use crate::types::CertificatePin;
+use crate::types::{CertificatePin, UnixMillis};
 
 /// Longest certificate chain or key, in bytes.
 const MAX_BYTES: usize = 64 * 1024;
@@ -80,6 +82,26 @@ impl Identity {
         let certified = CertifiedKey::from_der(chain, secret, &ring::default_provider());
         let unusable = |source| IdentityError::Unusable { path: key.to_owned(), source };
         Ok(Self(Arc::new(certified.map_err(unusable)?)))
+    }
+
+    /// What to tell the operator if callers refuse the certificate for its age, or will within a month.
+    #[must_use]
+    pub fn expiry(&self, now: UnixMillis) -> Option<String> {
+        const DAY: u64 = 86_400;
+        let certificate = EndEntityCert::try_from(self.0.cert.first()?).ok()?;
+        let now = now.0 / 1000;
+        let soon = UnixTime::since_unix_epoch(Duration::from_secs(now.saturating_add(30 * DAY)));
+        // The dates are checked before the issuer is looked for, of which there is none here.
+        let checked =
+            certificate.verify_for_usage(&[], &[], &[], soon, KeyUsage::server_auth(), None, None);
+        let Err(webpki::Error::CertExpired { not_after, .. }) = checked else { return None };
+        Some(match not_after.as_secs().checked_sub(now) {
+            Some(left) => format!(
+                "the certificate of [service] expires in {} days, and callers will refuse it",
+                left / DAY
+            ),
+            None => "the certificate of [service] has expired, and callers refuse it".to_owned(),
+        })
     }
 
     /// The TLS settings of the server, for keys with these callers.

@@ -3,9 +3,10 @@
 use std::fs;
 use std::process::Command;
 
-use super::{Day, found, get};
+use super::{Day, edit, found, get, said};
 use crate::chaos::clock::Clocks;
-use crate::support::cluster::Shape;
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::key;
 
 #[test]
 #[ignore = "needs libfaketime: scripts/test monitoring"]
@@ -56,4 +57,44 @@ fn a_disk_that_is_almost_full_is_named_by_all_until_there_is_room() {
     }
     fs::remove_file(filler).unwrap();
     day.is_well();
+}
+
+#[test]
+#[ignore = "needs root: scripts/test monitoring"]
+fn root_renews_no_certificate_that_the_node_could_not_read() {
+    if !rustix::process::geteuid().is_root() {
+        return println!("LEFT OUT: commands as root, because this is another user");
+    }
+    let cluster = Cluster::new(Shape::new(2, 3));
+    assert!(
+        Command::new("chown")
+            .args(["-R", "65534"])
+            .arg(cluster.home(1))
+            .status()
+            .unwrap()
+            .success()
+    );
+    for step in ["renew", "use"] {
+        let said = said(&cluster, 1, &["certificate", step]);
+        assert!(said.contains("sudo -u"), "{said}");
+    }
+}
+
+#[test]
+fn a_certificate_of_the_service_that_expires_is_named_before_callers_refuse_it() {
+    let cluster = Cluster::new(Shape::file(1));
+    let home = cluster.home(1);
+    key::write_throwaway(&home.join("relayer.json"));
+    let service = "\n[service]\nlisten = \"127.0.0.1:0\"\ntls_cert = \"s.pem\"\ntls_key = \"k.pem\"\n[[service.key]]\nid = \"r\"\n\
+                   key = { backend = \"file\", path = \"relayer.json\" }\n";
+    edit(&cluster, 1, |text| text + service);
+    for (days, is_said) in [("3", true), ("90", false)] {
+        let mut make = Command::new("openssl");
+        make.args("req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=c -keyout k.pem -out s.pem".split(' '));
+        assert!(make.args(["-days", days]).current_dir(home).output().unwrap().status.success());
+        for command in [&["config", "check"][..], &["doctor"]] {
+            let said = said(&cluster, 1, command);
+            assert_eq!(said.contains("certificate of [service] expires in"), is_said, "{said}");
+        }
+    }
 }

@@ -20,16 +20,8 @@ fn after_the_end(add: &[&str]) -> (Cluster, Asker) {
     let mut asker = Asker::listen();
     let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
     asker.verify_with(cluster.public_key());
-    let file = cluster.directory().join("ended.json");
-    key::write_throwaway(&file);
-    let homes = cluster.ids().into_iter().map(|id| cluster.home(id).to_owned());
-    let mut adding = command();
-    adding
-        .args(add)
-        .arg(file)
-        .args(["--chain-id", ENDED, "--state-height", "9", "--join"])
-        .args(homes);
-    let added = adding.output().unwrap();
+    key::write_throwaway(&cluster.directory().join("ended.json"));
+    let added = add_chain(&cluster, &cluster.ids(), add);
     assert!(added.status.success(), "{}", String::from_utf8_lossy(&added.stderr));
     for id in cluster.ids() {
         edit(&cluster, id, |text| {
@@ -43,6 +35,22 @@ fn after_the_end(add: &[&str]) -> (Cluster, Asker) {
     (cluster, asker)
 }
 
+fn add_chain(cluster: &Cluster, ids: &[usize], add: &[&str]) -> std::process::Output {
+    let mut adding = command();
+    adding.args(add).arg(cluster.directory().join("ended.json"));
+    adding.args(["--chain-id", ENDED, "--state-height", "9", "--join"]);
+    adding.args(ids.iter().map(|id| cluster.home(*id))).output().unwrap()
+}
+
+/// To members 1, 2 and 4.
+fn never_comes_back(cluster: &mut Cluster, add: &[&str]) {
+    let ids = [1, 2, 4];
+    ids.iter().for_each(|id| cluster.terminate(*id));
+    let said = String::from_utf8(add_chain(cluster, &ids, add).stderr).unwrap();
+    assert!(said.contains("It cannot come back"), "{said}");
+}
+
+const WHOLE: [&str; 4] = ["init", "--backend", "file", "--path"];
 const SPLIT: [&str; 4] = ["split-key", "--threshold", "2", "--key-file"];
 
 #[track_caller]
@@ -60,13 +68,14 @@ fn reboot(cluster: &mut Cluster, id: usize) {
 
 #[test]
 fn a_whole_key_leaves_the_list_when_members_change() {
-    let (mut cluster, mut asker) = after_the_end(&["init", "--backend", "file", "--path"]);
+    let (mut cluster, mut asker) = after_the_end(&WHOLE);
     join(&mut cluster, &asker.address());
     leave(&mut cluster, &[3]);
     assert!(!fs::read_to_string(cluster.home(1).join("cluster.toml")).unwrap().contains(ENDED));
     // Member 2 was not restarted, and names no signer that has left.
     reboot(&mut cluster, 1);
     signs(&mut asker, 1);
+    never_comes_back(&mut cluster, &WHOLE);
 }
 
 #[test]
@@ -92,6 +101,7 @@ fn a_split_key_with_too_few_shares_is_passed_over_and_can_be_dropped() {
     leave(&mut cluster, &[3]);
     reboot(&mut cluster, 1);
     signs(&mut asker, 1);
+    never_comes_back(&mut cluster, &SPLIT);
 }
 
 #[test]
@@ -116,4 +126,13 @@ fn a_chain_that_all_have_taken_out_stays_out_on_a_machine_that_gets_its_first_sh
     let renew = || reshare(&cluster, 1, &["--chain-id", ENDED]);
     wait::until(PATIENCE, || format!("{:?}", renew()), || renew().is_ok());
     assert!(is_out(&cluster, 3));
+}
+
+#[test]
+fn a_raise_says_that_it_takes_back_a_chain_that_was_taken_out() {
+    let (mut cluster, _asker) = after_the_end(&SPLIT);
+    cluster.terminate(1);
+    let raise = ["state", "raise", "--chain-id", ENDED, "--height", "20"];
+    let said = told(cluster.home(1), &raise, "");
+    assert!(said.contains("is taken back now"), "{said}");
 }

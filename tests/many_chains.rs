@@ -399,7 +399,11 @@ fn a_chain_that_was_taken_out_before_its_first_start_waits_until_it_is_told_what
         cluster.terminate(id);
         fs::write(settings(&cluster, id), text).unwrap();
     }
-    cluster.start_all();
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    for id in cluster.ids() {
+        let says = || cluster.get(id, "/readyz").map(|it| it.body).unwrap_or_default();
+        wait::until(PATIENCE, says, || says().lines().next() == Some("ceiling_reached"));
+    }
     let why = refused(&mut removed, &Ask::new(Kind::Prevote, 12, BLOCK));
     assert!(why.contains("handed over to another signer"), "{why}");
 }

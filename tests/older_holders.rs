@@ -1,11 +1,16 @@
 //! Disks that go back to before a change of holders, without a reboot: what the witness knows does not prove them.
 
+use std::fs;
 use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
+use std::time::Duration;
 
+use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape, command};
 use crate::support::disk;
-use crate::support::holders::{admit, all_reshare, reshare};
+use crate::support::holders::{admit, all_reshare, waits};
+
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Puts the copy back, and checks that its start waits for members that do not run.
 fn asks_the_others(cluster: &mut Cluster, id: usize, copy: &std::path::Path) {
@@ -14,11 +19,7 @@ fn asks_the_others(cluster: &mut Cluster, id: usize, copy: &std::path::Path) {
     }
     disk::copy(copy, cluster.home(id));
     cluster.start(id);
-    let why = crate::support::wait::some(
-        std::time::Duration::from_secs(60),
-        || cluster.log(id),
-        || cluster.fenced(id),
-    );
+    let why = crate::support::wait::some(PATIENCE, || cluster.log(id), || cluster.fenced(id));
     assert!(why.contains("member"), "{why}");
 }
 
@@ -43,7 +44,7 @@ fn of_a_member_whose_change_of_holders_broke_off() {
     let (new, address) = admit(&mut cluster);
     let copy = disk::snapshot(&mut cluster, 1, ".", "before");
     for id in [new, 1, 2] {
-        reshare(&cluster, id, &["--add", &address]).unwrap_err();
+        waits(&cluster, id, &["--add", &address]);
     }
     let mut last = command();
     last.args(["reshare", "--add", &address, "--home"]).arg(cluster.home(3));
@@ -55,5 +56,30 @@ fn of_a_member_whose_change_of_holders_broke_off() {
         }
     }
     assert!(!running.wait().unwrap().success(), "member 2 cannot have ended it");
+    asks_the_others(&mut cluster, 1, &copy);
+}
+
+/// No holders change here: a recovery begins with a file that was written less often than a backup of it.
+#[test]
+fn a_watermark_that_was_written_more_often_is_still_an_older_one() {
+    let mut asker = Asker::listen();
+    let mut cluster = Cluster::new(Shape::new(2, 2).validator_of_all(&asker.address()));
+    asker.verify_with(cluster.public_key());
+    let mut signs = |height| {
+        let ending = asker.ask(&Ask::new(Kind::Prevote, height, [1; 32]), PATIENCE);
+        assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+    };
+    cluster.start_all();
+    let monday = disk::snapshot(&mut cluster, 1, "state", "monday");
+    (1..20).for_each(&mut signs);
+    let tuesday = fs::read(disk::watermark_file(cluster.home(1))).unwrap();
+    cluster.kill(1);
+    disk::put_back(&cluster, 1, &monday);
+    cluster.start(1);
+    signs(20);
+    cluster.terminate(1);
+    fs::write(disk::watermark_file(cluster.home(1)), tuesday).unwrap();
+    let copy = cluster.directory().join("home");
+    disk::copy(cluster.home(1), &copy);
     asks_the_others(&mut cluster, 1, &copy);
 }

@@ -381,7 +381,7 @@ fn another_cosigner_gets_a_share_in_the_place_of_one_that_stays_a_member() {
         [(["--remove", "4"], [4, 1, 2], 3), (["--replace", "3=4"], [3, 1, 2], 4)]
     {
         for id in others {
-            reshare(&cluster, id, &args).unwrap_err();
+            holders::waits(&cluster, id, &args);
         }
         let made = reshare(&cluster, last, &args).unwrap();
         assert!(made.contains("2-of-3"), "{made}");

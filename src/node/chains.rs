@@ -60,15 +60,18 @@ pub(super) struct ChainParts {
     pub(super) starting: Vec<(Starting, Option<Duration>)>,
     /// What is remembered of the votes of all chains.
     pub(super) history: History,
+    /// Whether this start asks the other members what was signed.
+    pub(super) is_recovering: bool,
     /// A second handle to each writer, by the name of its file.
     pub(super) handles: BTreeMap<String, WriterHandle>,
 }
 
+/// I8: what is signed from now on must count as later than every copy of the file, or the boot record would prove such a copy.
 fn begin(
     file: ReadFile,
-    is_alone: bool,
+    may_be_older: bool,
 ) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
-    if is_alone { file.begin_after(wall()) } else { file.begin() }
+    if may_be_older { file.begin_after(wall()) } else { file.begin() }
 }
 
 impl ChainParts {
@@ -88,7 +91,7 @@ impl ChainParts {
         let name = file_name(&chain, &public_key.id());
         let (held, record, receipt) = match watermark {
             LoadedWatermark::Whole(file) => {
-                let (file, record, receipt) = begin(file, cluster.is_none())?;
+                let (file, record, receipt) = begin(file, cluster.is_none() || self.is_recovering)?;
                 (Held::Whole(Box::new(file)), Some(record), Some(receipt))
             }
             LoadedWatermark::Damaged { best, repair } => (Held::Damaged(repair), best, None),

@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use tracing::error;
 
 use super::boot_record_writer::BootRecordWriter;
+use super::engine_thread::wall;
 use super::error::{KeepError, NodeError};
 use super::event::Event;
 use super::startup_check::next_incarnation;
@@ -19,7 +20,9 @@ use crate::peer::Setup;
 use crate::protocol::{Identity, SignedIncarnation};
 use crate::signing::{Input, Start, StateCurrent};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId};
-use crate::watermark::{Elsewhere, Fault, FileError, Opened, Record, Tag, WatermarkFile, merge};
+use crate::watermark::{
+    Elsewhere, Fault, FileError, Opened, Record, Tag, WatermarkFile, merge, sequence_at,
+};
 
 /// What the engine asks this thread to store.
 pub(super) enum Task {
@@ -203,7 +206,7 @@ fn adopt_unconfigured_chain(
 ) -> Result<(), FileError> {
     match WatermarkFile::open_for_recovery(dir, chain, key) {
         Ok(Opened::Whole(file)) => {
-            let (mut file, own, _) = file.begin()?;
+            let (mut file, own, _) = file.begin_after(wall())?;
             // Who was given a share meanwhile has learnt more with it (I2).
             let is_outdated = found.hrs() < own.hrs();
             let record = if is_outdated { own.keeping_limits_of(&found) } else { found };
@@ -217,10 +220,10 @@ fn adopt_unconfigured_chain(
             let record = merged.or(best).unwrap_or_else(|| found.clone());
             let record = record.keeping_limits_of(&found);
             let record = record.with_elsewhere(elsewhere.or(Some(Elsewhere::LeftOut)));
-            repair.write(&record).map(drop)
+            repair.write_after(&record, sequence_at(wall())).map(drop)
         }
         Err(FileError { fault: Fault::Missing, .. }) => {
-            WatermarkFile::create(dir, chain, key, &found)
+            WatermarkFile::create_after(dir, chain, key, &found, sequence_at(wall()))
         }
         Err(why) => Err(why),
     }

@@ -261,7 +261,7 @@ fn writes_known(places: &BootRecordPlaces, home: &Home) -> BTreeMap<String, u64>
                 continue;
             }
             for (name, seq) in seen {
-                // A member counts its writes from 0, a node alone from the time of its start.
+                // A member may count its writes from 0, a node alone always from the time of its start.
                 let shared = BootRecord::shared_since(&dir, &name).filter(|_| is_of_a_member);
                 let seq = seq.max(shared.map_or(0, |since| sequence_at(since.into())));
                 let known = writes.entry(name).or_default();

@@ -12,11 +12,12 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::error;
 
+use super::engine_thread::wall;
 use super::event::Event;
 use crate::signing::Input;
 use crate::types::{ChainId, Hrs, KeyId};
 use crate::watermark::{
-    BootRecordSlot, Fault, FileError, Record, Repair, WatermarkFile, Watermarked,
+    BootRecordSlot, Fault, FileError, Record, Repair, WatermarkFile, Watermarked, sequence_at,
 };
 
 /// Writes the records of one chain, in order. Of those that wait only the newest is written, because its
@@ -136,9 +137,9 @@ impl Held {
                 *held = Some(Self::Whole(file));
                 return written;
             }
-            Some(Self::Damaged(repair)) => repair.write(record)?,
+            Some(Self::Damaged(repair)) => repair.write_after(record, sequence_at(wall()))?,
             Some(Self::Absent { dir, chain, key }) => {
-                WatermarkFile::create(&dir, &chain, &key, record)?;
+                WatermarkFile::create_after(&dir, &chain, &key, record, sequence_at(wall()))?;
                 let (file, _, receipt) = WatermarkFile::open(&dir, &chain, &key)?;
                 (file, receipt)
             }

@@ -13,7 +13,7 @@ use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
 use crate::frost::SigningShare;
 use crate::home::{Home, LoadError, TakenState, open_keys, take_state};
 use crate::keystore::Keystore;
-use crate::types::{ChainId, Cluster, KeyId, MemberId};
+use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
 use crate::watermark::{Fault, FileError, Record, WatermarkFile, peek};
 
 /// A member's home, taken: its lock is held until this is dropped.
@@ -180,9 +180,34 @@ impl TakenHome {
         } else {
             has_key
         };
+        self.check_not_dropped(chain, listed, has_key && !has_share)?;
         let watermark = self.watermark(chain, &key, floor, was_served)?;
         let list = takes_over.then(|| list_text.to_owned());
         Ok(Change { home: self, chain: chain.clone(), key, watermark, share, list, settings })
+    }
+
+    /// I6: a key that has left the list does not come back for other members. Older copies of the list and of `keys/` would sign
+    /// beside them.
+    fn check_not_dropped(
+        &self,
+        chain: &ChainId,
+        key: &ClusterKey,
+        has_other_share: bool,
+    ) -> Result<(), Failure> {
+        let is_listed =
+            self.list.keys().get(chain).is_some_and(|own| own.public_key == key.public_key);
+        let stored = peek(&self.home.watermarks(), chain, &key.public_key.id());
+        // Only a share tells an older list from one that has lost a split key.
+        let had_it = has_other_share
+            || (key.threshold.is_none() && stored.is_ok_and(|it| it.record.elsewhere().is_some()));
+        if is_listed || !had_it || self.list.name().is_none() {
+            return Ok(());
+        }
+        Err(Failure::refused(format!(
+            "{}: this key of chain {chain} has left the member list, and the members have changed. It cannot come back, because \
+             backups from before could sign beside the present members: make a new cluster for it",
+            self.root().display()
+        )))
     }
 
     /// `cosigner.toml` with the chain at its end; `None` if it has it.

@@ -47,10 +47,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let before = look(home, chain, &key, height)?;
     let went_back = may_have_gone_back(home, &taken, chain, &key)?;
     // Whoever repairs a file, as a refusal has told him to, has not said that the other signer has stopped.
-    let stays_handed_over = before.is_handed_over && (before.is_damaged || went_back);
-    let floor = Record::floor(height, now())
-        .with_elsewhere(stays_handed_over.then_some(Elsewhere::HandedOver));
-    let takes_back = before.is_handed_over && !stays_handed_over;
+    let stays = |it: &Elsewhere| before.is_damaged || (went_back && *it == Elsewhere::HandedOver);
+    let floor = Record::floor(height, now()).with_elsewhere(before.elsewhere.filter(stays));
+    let stays_handed_over = floor.elsewhere().is_some();
+    let takes_back = before.elsewhere.is_some() && !stays_handed_over;
     if takes_back && io::stdin().is_terminal() {
         let what = "was handed over to another signer, and this takes it back. If that one has stopped for good";
         confirm(format_args!("Chain {chain} {what}, type the chain id: "), chain.as_str())?;
@@ -107,7 +107,7 @@ fn key_to_raise(
 struct Before {
     words: String,
     is_damaged: bool,
-    is_handed_over: bool,
+    elsewhere: Option<Elsewhere>,
 }
 
 /// Refuses a height that would not raise the file. The lock of the home keeps other processes from writing between this look and
@@ -115,7 +115,6 @@ struct Before {
 fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Before, Failure> {
     let dir = home.watermarks();
     let refused = |source: FileError| refused(home, chain, source);
-    let is_handed_over = |record: &Record| record.elsewhere() == Some(Elsewhere::HandedOver);
     let fault = match peek(&dir, chain, key) {
         Ok(Stored { record, .. }) => {
             let (floor, before) = (Record::floor(height, now()).hrs(), record.hrs());
@@ -127,8 +126,11 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
                     words(before)
                 )));
             }
-            let is_handed_over = is_handed_over(&record);
-            return Ok(Before { words: words(before), is_damaged: false, is_handed_over });
+            return Ok(Before {
+                words: words(before),
+                is_damaged: false,
+                elsewhere: record.elsewhere(),
+            });
         }
         Err(error) if is_damage(&error.fault) => error.fault,
         Err(error) => return Err(refused(error)),
@@ -146,9 +148,11 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
         _ => "damaged".to_owned(),
     };
     let opened = WatermarkFile::open_for_recovery(&dir, chain, key).map_err(refused)?;
-    let is_handed_over =
-        matches!(opened, Opened::Damaged { best: Some(best), .. } if is_handed_over(&best));
-    Ok(Before { words, is_damaged: true, is_handed_over })
+    let elsewhere = match opened {
+        Opened::Damaged { best: Some(best), .. } => best.elsewhere(),
+        _ => None,
+    };
+    Ok(Before { words, is_damaged: true, elsewhere })
 }
 
 /// Whether a node alone has forgotten signatures of this chain, which raising mends, or nothing since a reboot can tell. Refuses beside

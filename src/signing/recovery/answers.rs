@@ -171,6 +171,11 @@ impl RecoveryAnswers {
         is_over && !told.any(|members| !members.is_empty() && !members.contains(&member))
     }
 
+    /// Whoever says so: a member that has dropped the key names no signers any more, not even itself.
+    fn can_have_signed(&self, member: MemberId) -> bool {
+        !self.somebody_signs() || self.known_signers().any(|known| known.members.contains(&member))
+    }
+
     fn known_signers(&self) -> impl Iterator<Item = &KnownSigners> {
         let told = self.counted_answers().map(|given| &given.signers);
         std::iter::once(&self.signers).chain(told).filter(|known| !known.members.is_empty())
@@ -282,12 +287,12 @@ impl RecoveryAnswers {
     /// What the answers that count tell of one chain and key.
     pub(super) fn told(&self, chain: &ChainId, key: &KeyId, now: UnixMillis) -> Vec<Told> {
         let all = self
-            .counted_answers()
-            .flat_map(|given| given.watermarks.iter().map(move |it| (given, it)));
+            .counted_by_member()
+            .flat_map(|(member, given)| given.watermarks.iter().map(move |it| (member, it)));
         let of = all.filter(|(_, reported)| reported.chain == *chain && reported.key == *key);
-        let told = |(given, reported): (&Given, &KnownWatermark)| {
+        let told = |(member, reported): (&MemberId, &KnownWatermark)| {
             // A member that has joined counts every chain as left out until it has a share. That says nothing of those who sign.
-            let has_no_share = given.signers.members.is_empty() && reported.is_idle;
+            let has_no_share = reported.is_idle && !self.can_have_signed(*member);
             let elsewhere =
                 reported.elsewhere.filter(|it| !has_no_share || *it != Elsewhere::LeftOut);
             KnownWatermark { elsewhere, ..reported.clone() }.told(now)

@@ -282,7 +282,7 @@ fn who_has_lost_its_share_does_not_know_who_has_signed_since() {
 #[test]
 fn only_who_has_a_share_can_have_left_a_chain_out() {
     let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
-    let told = |holders: &[u64], elsewhere| {
+    let told = |known_here: &[u64], holders: &[u64], elsewhere| {
         let mut answer = given(&[]);
         let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else { panic!() };
         let record = Record::never_signed(UnixMillis(0)).with_elsewhere(Some(elsewhere));
@@ -292,10 +292,15 @@ fn only_who_has_a_share_can_have_left_a_chain_out() {
         });
         signers.members = holders.iter().map(|member| id(*member)).collect();
         let mut answers = RecoveryAnswers::new(id(ME), 2, ASKED);
+        let members = known_here.iter().map(|member| id(*member)).collect();
+        answers.know_signers(KnownSigners { members, ..KnownSigners::default() }, 1);
         answers.answer(id(2), answer, &BTreeMap::new());
         answers.told(&chain, &key, UnixMillis(0))[0].record.elsewhere()
     };
-    assert_eq!(told(&[1, 2, 3], Elsewhere::LeftOut), Some(Elsewhere::LeftOut));
-    assert_eq!(told(&[], Elsewhere::LeftOut), None);
-    assert_eq!(told(&[], Elsewhere::HandedOver), Some(Elsewhere::HandedOver));
+    let (left_out, handed_over) = (Elsewhere::LeftOut, Elsewhere::HandedOver);
+    assert_eq!(told(&[1, 3], &[1, 2, 3], left_out), Some(left_out));
+    assert_eq!(told(&[1, 3], &[], left_out), None);
+    assert_eq!(told(&[1, 3], &[], handed_over), Some(handed_over));
+    assert_eq!(told(&[1, 2, 3], &[], left_out), Some(left_out), "it has dropped the key");
+    assert_eq!(told(&[], &[], left_out), Some(left_out), "all have");
 }

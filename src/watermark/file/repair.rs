@@ -46,7 +46,7 @@ pub struct ReadFile {
     stored: Stored,
 }
 
-/// A sequence number above all that a node alone has written until then: more than one write in a microsecond is impossible.
+/// A sequence number above all that was written until then: more than one write in a microsecond is impossible.
 #[must_use]
 pub const fn sequence_at(time: UnixMillis) -> u64 {
     time.0.saturating_mul(1000)
@@ -68,8 +68,8 @@ impl ReadFile {
         WatermarkFile::open_on(disk, &path, &stored.chain, &stored.key)
     }
 
-    /// The same for a node alone. Its sequence numbers go on above the time: whatever copy of this file was written before has
-    /// lower ones, also if it was written more often.
+    /// The same for a file that may be an older one. Its sequence numbers go on above the time: whatever copy of this file was
+    /// written before has lower ones, also if it was written more often.
     ///
     /// # Errors
     /// [`FileError`] as for [`WatermarkFile::open`].
@@ -206,7 +206,19 @@ impl Repair {
     /// [`FileError`] if a readable slot is higher (I2), if the file is no longer in its place, or
     /// if the system refuses.
     pub fn write(self, record: &Record) -> Result<(WatermarkFile, Watermarked), FileError> {
-        self.put(record, 0)?;
+        self.write_after(record, 0)
+    }
+
+    /// The same with sequence numbers above `after`.
+    ///
+    /// # Errors
+    /// [`FileError`] as for [`Self::write`].
+    pub fn write_after(
+        self,
+        record: &Record,
+        after: u64,
+    ) -> Result<(WatermarkFile, Watermarked), FileError> {
+        self.put(record, after)?;
         let disk = FileDisk::open(&self.path)?;
         let (file, _, receipt) = WatermarkFile::open_on(disk, &self.path, &self.chain, &self.key)?;
         Ok((file, receipt))

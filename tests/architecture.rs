@@ -106,7 +106,7 @@ const MODULES: [Module; 24] = [
     },
     Module {
         name: "ops",
-        holds: "the live page, health, status, metrics, log lines",
+        holds: "findings, and what shows them: the live page, health, status, metrics, log lines; the comparison with blocks",
         uses: &["types", "signing", "history"],
     },
     Module {

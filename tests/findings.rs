@@ -446,7 +446,7 @@ fn a_member_that_joins_is_told_each_step_and_takes_over_the_settings() {
 
 #[test]
 fn a_vote_that_has_waited_for_an_outage_is_missed_and_the_outage_is_its_cause() {
-    let mut day = Day::begin();
+    let mut day = Day::prepared(Shape::new(2, 3).give_up_after("never")).started();
     let holder = day.cluster.holder().unwrap();
     let others: Vec<usize> = day.cluster.ids().into_iter().filter(|id| *id != holder).collect();
     others.iter().for_each(|id| day.cluster.kill(*id));
@@ -466,5 +466,30 @@ fn a_vote_that_has_waited_for_an_outage_is_missed_and_the_outage_is_its_cause() 
         explained.contains("cannot be reached") && !explained.contains("in time"),
         "{explained}"
     );
-    assert!(said(&day.cluster, holder, &["explain", "--missed"]).starts_with("2  late"));
+    let listed = said(&day.cluster, holder, &["explain", "--missed"]);
+    assert!(listed.starts_with("2  ") && !listed.contains("no validator asked"), "{listed}");
+}
+
+#[test]
+fn a_watermark_that_was_raised_above_the_chain_and_a_ceiling_of_one_member_are_named() {
+    let mut day = Day::begin();
+    let on_stopped = |day: &mut Day, id, args: &[&str]| {
+        day.cluster.terminate(id);
+        told(day.cluster.home(id), args, "");
+        day.cluster.start(id);
+        day.cluster.wait_ready(id);
+    };
+    on_stopped(&mut day, 3, &["state", "ceiling", "--height", "90"]);
+    assert!(found(&day.cluster, 1, "settings_differ").contains("90 there, none here"));
+    on_stopped(&mut day, 3, &["state", "ceiling", "--clear"]);
+    day.is_well();
+
+    on_stopped(&mut day, 3, &["state", "raise", "--height", "50"]);
+    day.signs();
+    let finding = found(&day.cluster, 1, "watermark_ahead");
+    assert!(finding.contains("member 3 signs nothing up to 50"), "{finding}");
+    assert!(said(&day.cluster, 1, &["status"]).contains("can lose no member"));
+    assert!(said(&day.cluster, 1, &["drain"]).contains("signs nothing up to 50"));
+    day.height = 50;
+    day.is_well_but(&["votes_missed"]);
 }

@@ -46,7 +46,7 @@ Examples:
 Exit codes: 0 no problems, perhaps warnings; 1 problems; 2 bad usage or configuration; 3 start would refuse for
 safety.")]
 pub(super) struct Args {
-    /// RPC of a CometBFT node, whose chain the watermark is compared with; may be repeated [default: `rpc` of each chain]
+    /// RPC of a CometBFT node, whose chain the watermark is compared with; may be repeated [default: those in cosigner.toml]
     #[arg(long, value_name = "URL", value_parser = HostPort::of_rpc)]
     rpc: Vec<HostPort>,
     /// Print the findings as JSON

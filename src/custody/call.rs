@@ -75,6 +75,11 @@ pub enum Call {
         /// The lines.
         lines: String,
     },
+    /// Which settings of this chain may others take over? Members of 0.2.0 and before do not know this.
+    TellSettings {
+        /// The chain.
+        chain: String,
+    },
     /// Take over what the others have signed with shares that are gone.
     Settle {
         /// The chain.
@@ -173,6 +178,8 @@ pub enum Reply {
     Stored(Generation),
     /// To [`Call::Marks`]: its record, if there is one.
     Marks(Option<Bytes>),
+    /// To [`Call::TellSettings`]: lines of `cosigner.toml`.
+    Settings(String),
     /// It is so now.
     Done,
     /// It is so now, and something is left to do for the operator of this member.

@@ -178,11 +178,16 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 self.settle(&chain, generation).await.map(|()| Reply::Done)
             }
             Call::Forget { chain, generation } => self.forget(&chain, generation).await.map(done),
+            Call::TellSettings { chain } => self.settings(&chain).await.map(Reply::Settings),
             Call::Settings { chain, lines } => {
                 self.take_settings(&chain, lines).await.map(|()| Reply::Done)
             }
         };
         answered.unwrap_or_else(|why| Reply::Refused(why.to_string()))
+    }
+
+    async fn settings(&self, chain: &str) -> Result<String, CustodyError> {
+        self.vault.settings(&ChainId::new(chain)?).await.map_err(CustodyError::Vault)
     }
 
     async fn take_settings(&self, chain: &str, lines: String) -> Result<(), CustodyError> {

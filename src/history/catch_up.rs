@@ -59,7 +59,8 @@ fn usual(asked: &BTreeMap<i64, u64>, before: i64) -> Option<u64> {
     let earlier = asked.range(..before).filter_map(|(&height, _)| since_last(asked, height));
     let mut earlier: Vec<u64> = earlier.collect();
     earlier.sort_unstable();
-    earlier.get(earlier.len() / 2).copied()
+    // Of two, the shorter one: the other may be an outage.
+    earlier.get(earlier.len().saturating_sub(1) / 2).copied()
 }
 
 /// Whether the validator paused before it asked for this height.

@@ -172,9 +172,9 @@ impl<'m> Record<'m> {
         let answers = self.of_round(height, round);
         let signed = answers.clone().filter(|(_, _, answered)| answered.is_signed());
         let (member, event, answered) = signed.min_by_key(|(_, event, _)| event.at)?;
-        // The validator may have asked in vain before, also for its prevote.
-        let here = answers.filter(|(at, _, it)| *at == member && it.outcome != "denied");
-        let (_, first, failure) = here.min_by_key(|(_, event, _)| event.at)?;
+        // The validator may have asked in vain before, also for its prevote, and of a member that has let it go.
+        let asked = answers.filter(|(_, _, it)| it.outcome != "denied");
+        let (_, first, failure) = asked.min_by_key(|(_, event, _)| event.at)?;
         let waited =
             event.at.saturating_sub(first.at).saturating_add((answered.took_us / 1000).into());
         // A node that follows the chain always prevotes first.
@@ -521,7 +521,8 @@ pub(super) mod tests {
     fn a_vote_is_missed_if_the_node_has_waited_five_seconds_for_it_or_its_prevote() {
         let is_missed = |step: u32, waited: u64| {
             let signed = Event { at: 5000 + waited, ..answered(5, 3, "signed") };
-            let members = [part(1, vec![answered(5, step, "failed"), signed])];
+            // The member that could not sign has let the validator go.
+            let members = [part(1, vec![answered(5, step, "failed")]), part(2, vec![signed])];
             Record::of(&members, &Blocks::default()).judge(5, None).is_missed
         };
         assert_eq!(

@@ -24,7 +24,7 @@ use tracing::{info, warn};
 use self::line::{ANSWERING, MOST_BYTES, to_line};
 use self::near::Near;
 use super::certificate_keeper::CertificateKeeper;
-use super::drain::{give_up_leadership, obstacle};
+use super::drain::{give_up_leadership, obstacle, with_findings};
 use super::member_keeper::MemberKeeper;
 use super::share_maker::{Order, ShareMaker};
 use super::status_source::StatusSource;
@@ -247,7 +247,10 @@ impl ControlHandler {
                 None => Some(ALONE.to_owned()),
                 Some(_) => {
                     let engine = node.engine_status().await;
-                    engine.and_then(|engine| obstacle(&node.chains, &engine.snapshot))
+                    engine.and_then(|engine| {
+                        let findings = node.view_of(Some(&engine)).findings;
+                        obstacle(&node.chains, &with_findings(engine.snapshot, &findings))
+                    })
                 }
             };
             if let Some(why) = why {

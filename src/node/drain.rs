@@ -8,6 +8,7 @@ use tokio::time::timeout;
 use tracing::info;
 
 use super::chains::KeyFacts;
+use crate::ops::Finding;
 use crate::raft::{Raft, RaftError};
 use crate::signing::Snapshot;
 use crate::types::{ChainId, MemberId, name_members};
@@ -50,6 +51,19 @@ pub(super) fn obstacle(
         let has_key = !key.is_whole || able.iter().any(has_access);
         (!has_key).then(|| format!("no other cosigner can use the key of chain {chain}"))
     })
+}
+
+/// The engine does not hear of a watermark that another member has raised above the chain.
+pub(super) fn with_findings(mut snapshot: Snapshot, findings: &[Finding]) -> Snapshot {
+    for (member, seen) in &mut snapshot.reachable {
+        let ahead = findings
+            .iter()
+            .filter(|it| it.word == "watermark_ahead" && it.member == Some(member.get()));
+        let why =
+            |it: &Finding| Some((ChainId::new(it.chain_id.as_deref()?).ok()?, it.text.clone()));
+        seen.unable.extend(ahead.filter_map(why));
+    }
+    snapshot
 }
 
 /// Transfers leadership if this node leads, while it still signs.

@@ -29,6 +29,10 @@ use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
 use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
 
+/// A renewal needs no operator's consent, unless a member knows other holders than the rest.
+const FORMER_HOLDERS: &str = "If the keys/ of a member are from before others got shares or lost them, make it the same member again, \
+                              in an empty home, with `cosigner member replace`";
+
 /// How long the watermark may take to be written.
 const WRITING: Duration = Duration::from_secs(5);
 
@@ -123,8 +127,14 @@ impl Order {
                             ))
                         }
                         Err(why) => {
-                            let waits = why.waits_for_others().filter(|_| wish != Wish::default());
-                            return waits.map(say).ok_or_else(|| format!("chain {chain}: {why}"));
+                            return match why.waits_for_others() {
+                                Some(waits) if wish != Wish::default() => {
+                                    say(waits);
+                                    Ok(())
+                                }
+                                Some(_) => Err(format!("chain {chain}: {why}. {FORMER_HOLDERS}")),
+                                None => Err(format!("chain {chain}: {why}")),
+                            };
                         }
                     }
                 }

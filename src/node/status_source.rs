@@ -103,7 +103,7 @@ impl StatusSource {
         members.insert(self.me, own.ok_or_else(|| "its signing engine does not answer".to_owned()));
         let votes = Arc::clone(&observed.votes);
         let mut view = View { me: self.me, now: wall(), members, votes, findings: Vec::new() };
-        view.findings = judge(&view);
+        judge(&mut view);
         observed.timeline.date(&mut view);
         view
     }

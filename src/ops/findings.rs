@@ -14,6 +14,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+use super::status::ChainStatus;
 use super::status::ready::NotReady;
 use super::view::View;
 use crate::types::printable;
@@ -113,9 +114,20 @@ impl fmt::Display for Finding {
     }
 }
 
-/// Everything that is wrong, the worst first. [`Timeline`] adds since when.
-#[must_use]
-pub fn judge(view: &View) -> Vec<Finding> {
+/// Gives a view its findings, and counts no member as able to sign whose watermark is above the chain. [`Timeline`] adds since when.
+pub fn judge(view: &mut View) {
+    let ahead = |it: &ChainStatus| chains::members_ahead(view, &it.id).unwrap_or_default().1;
+    let ahead: Vec<Vec<u16>> = view.own().iter().flat_map(|own| &own.chains).map(ahead).collect();
+    if let Some(Ok(own)) = view.members.get_mut(&view.me) {
+        for (chain, ahead) in own.chains.iter_mut().zip(ahead) {
+            chain.able.retain(|member| !ahead.contains(member));
+        }
+    }
+    view.findings = all_findings(view);
+}
+
+/// The worst first.
+fn all_findings(view: &View) -> Vec<Finding> {
     let Some(own) = view.own() else {
         let text = "the signing engine of this member does not answer (not_alive)";
         return vec![

@@ -97,14 +97,15 @@ pub(super) mod tests {
             members.insert(MemberId::new(status.node_id.into()).unwrap(), Ok(status));
         }
         let votes = Arc::new(BTreeMap::from([("c".to_owned(), votes)]));
-        let view = View {
+        let mut view = View {
             me: MemberId::FIRST,
             now: UnixMillis(600_000),
             members,
             votes,
             findings: vec![],
         };
-        View { findings: judge(&view), ..view }
+        judge(&mut view);
+        view
     }
 
     pub(in crate::ops) fn vote(height: i64, verdict: &str) -> Vote {

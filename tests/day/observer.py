@@ -11,11 +11,13 @@ from tools import NO_ANSWER, get
 
 # `uptime` is that of the member's process. `concerns` leaves out missed votes, which stay for 100 heights.
 Reading = namedtuple("Reading", "began ended member pid uptime surface well concerns text")
+# Lines of the page that tell of nothing wrong.
+FACTS = (" ", "all is well", "the cluster can lose")
 MISSED_VOTES = re.compile(r"^\w*missed\w*\b|of the last \d+ \w+ missed")
 
 def page(machine):
     text = get(machine.ops, "/")[1]
-    lines = [line for line in text.splitlines()[1:-1] if line and not line.startswith((" ", "all is well"))]
+    lines = [line for line in text.splitlines()[1:-1] if line and not line.startswith(FACTS)]
     return "all is well" in text, lines, text
 
 def readyz(machine):

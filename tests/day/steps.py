@@ -17,6 +17,7 @@ Fault = namedtuple("Fault", "began ended grace kind")
 class Day:
     def __init__(self, machines, chains):
         self.machines, self.chains, self.step, self.faults, self.complaints = machines, chains, None, [], []
+        self.partitions = []
 
     def unwell(self):
         for machine in self.machines:
@@ -75,6 +76,7 @@ def cut_off(day):
     machine = day.member(has_validator)
     machine.plug(False)
     day.hold(15)
+    day.partitions.append(day.faults[-1])
     machine.plug(True)
 
 def go_back(day, machine, change, remedy):

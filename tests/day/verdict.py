@@ -84,7 +84,9 @@ def differences(day, readings, blocks):
     for it in readings:
         for count in re.findall(rf'cosigner_missed_precommits_total{{chain_id="{chain}"}} (\d+)', it.text):
             counts[it.pid] = max(counts[it.pid], int(count))
-    if sum(counts.values()) != len(blocks.absent):
+    # A member that was cut off may find the same blocks before it hears that the others have.
+    twice = sum(any(blocks.is_lost_to(height, fault) for fault in day.partitions) for height in blocks.absent)
+    if not len(blocks.absent) <= sum(counts.values()) <= len(blocks.absent) + twice:
         yield f"cosigner_missed_precommits_total adds up to {sum(counts.values())}, not {len(blocks.absent)}"
 
 def report(day, phases, readings):

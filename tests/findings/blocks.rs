@@ -150,10 +150,11 @@ fn a_validator_that_is_not_in_the_set_misses_nothing_and_is_told_so() {
 #[test]
 fn a_node_that_hangs_is_shown_and_costs_no_vote() {
     let (mut day, chain) = begin();
-    let retries = day.asker.retries();
     chain.lock().unwrap().hangs = true;
-    day.signs();
     assert!(found(&day.cluster, 1, "rpc_silent").contains("start that node"));
+    // This validator sends no pings, so its connection may have ended meanwhile.
+    day.signs();
+    let retries = day.asker.retries();
     day.signs();
     assert_eq!(day.asker.retries(), retries);
     chain.lock().unwrap().hangs = false;

@@ -85,7 +85,7 @@ fn a_certificate_of_the_service_that_expires_is_named_before_callers_refuse_it()
     let cluster = Cluster::new(Shape::file(1));
     let home = cluster.home(1);
     key::write_throwaway(&home.join("relayer.json"));
-    let service = "\n[service]\nlisten = \"127.0.0.1:0\"\ntls_cert = \"s.pem\"\ntls_key = \"k.pem\"\n[[service.key]]\nid = \"r\"\n\
+    let service = "\n[service]\nlisten = \"127.0.0.1:0\"\ntls_cert = \"s.pem\"\ntls_key = \"k.pem\"\n[[service.key]]\nid = \"r\"\ncallers = \"any\"\n\
                    key = { backend = \"file\", path = \"relayer.json\" }\n";
     edit(&cluster, 1, |text| text + service);
     for (days, is_said) in [("3", true), ("90", false)] {

@@ -209,20 +209,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         say("the new shares are in force".to_owned());
         let call = Call::Forget { chain: name.clone(), generation };
         say_what_is_left(self.ask_all(holdings.keys(), call).await?, say);
-        // Whoever is new to the chain serves it as this member does.
-        let new = holdings.iter().filter(|(_, it)| !it.serves).map(|(member, _)| *member);
-        let new: Vec<MemberId> = new.filter(|it| key.verifying_shares.contains_key(it)).collect();
-        if !new.is_empty()
-            && let Ok(lines) = self.vault.settings(chain).await
-            && !lines.is_empty()
-        {
-            let call = Call::Settings { chain: name.clone(), lines };
-            for (member, reply) in self.ask_others(new.into_iter(), &call).await {
-                if let Ok(Reply::Refused(why)) | Err(why) = reply {
-                    say(format!("member {member} has the default settings of the chain: {why}"));
-                }
-            }
-        }
+        self.pass_settings_on(&key, &holdings, say).await;
         // Where others hold shares than before, all of them have to know what was signed with those that are gone.
         if !self.look(chain).await?.is_settled || holdings.values().any(|it| !it.is_settled) {
             let holders = key.verifying_shares.keys().filter(|it| holdings.contains_key(it));
@@ -230,6 +217,37 @@ impl<P: Peers, V: Vault> Member<P, V> {
             self.ask_all(&holders, Call::Settle { chain: name, generation }).await?;
         }
         Ok(key)
+    }
+
+    /// Whoever is new to a chain serves it as one of the others does: this member, if it is not new itself.
+    async fn pass_settings_on(
+        &self,
+        key: &ClusterKey,
+        holdings: &BTreeMap<MemberId, Holding>,
+        say: Say<'_>,
+    ) {
+        let all = holdings.iter().filter(|(member, _)| key.verifying_shares.contains_key(member));
+        let (serving, new): (Vec<_>, Vec<_>) = all.partition(|(_, it)| it.serves);
+        let teller =
+            serving.iter().map(|(member, _)| **member).min_by_key(|member| *member != self.me);
+        let Some(teller) = teller.filter(|_| !new.is_empty()) else { return };
+        let chain = key.chain.to_string();
+        let told = self.ask(teller, Call::TellSettings { chain: chain.clone() }).await;
+        let Ok(Reply::Settings(lines)) = told else { return };
+        for (&member, _) in new.into_iter().filter(|_| !lines.is_empty()) {
+            let call = Call::Settings { chain: chain.clone(), lines: lines.clone() };
+            if let Ok(Reply::Refused(why)) | Err(why) = self.ask(member, call).await {
+                say(format!("member {member} has the default settings of the chain: {why}"));
+            }
+        }
+    }
+
+    async fn ask(&self, member: MemberId, call: Call) -> Result<Reply, String> {
+        if member == self.me {
+            Ok(self.answer(member, call).await)
+        } else {
+            self.peers.call(member, &call).await
+        }
     }
 
     /// What every member of the list holds; those that are `away` may say nothing.

@@ -2,8 +2,10 @@
 
 use super::{Finding, NotReady};
 use crate::history::Vote;
+use crate::ops::status::ready::HANDED_OVER;
 use crate::ops::status::{ChainStatus, Status, ValidatorStatus};
 use crate::ops::view::View;
+use crate::types::Round;
 
 /// A chain without a vote for this long has stopped, or its node has. As in the alert `CosignerVotesStopped`.
 const LONGEST_QUIET_MS: u64 = 120_000;
@@ -11,7 +13,7 @@ const LONGEST_QUIET_MS: u64 = 120_000;
 const SHORTEST_QUIET_MS: u64 = 10_000;
 /// So many votes tell the pace of a chain.
 const PACE_VOTES: usize = 20;
-/// A denial of a height that is too far ahead counts for so long, in seconds.
+/// A request that is in no strip of votes counts for so long, in seconds.
 const DENIED_FOR: u64 = 120;
 
 pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Finding> {
@@ -21,7 +23,9 @@ pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Fi
     findings.extend(not_in_set(id, votes).or_else(|| stopped(view, id, votes)));
     findings.extend(missed(id, votes, own.chains.len() > 1));
     findings.extend(height_jump(view, id));
+    findings.extend(watermark_ahead(view, chain));
     findings.extend(rpc_silent(view, id));
+    findings.extend(view.of_chain(id).filter_map(|(member, other)| ceiling(chain, member, other)));
     findings.extend(view.of_chain(id).filter_map(|(member, other)| settings(chain, member, other)));
     findings.into_iter().map(|finding| finding.of_chain(id)).collect()
 }
@@ -99,10 +103,12 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
     };
     let text = format!("{chain}: no validator has asked for a vote for {time}");
     let remedy = "read the log of its node: the chain has stopped, the node is catching up or down, or the validator is jailed";
-    // One that waits for a vote asks for no other.
+    // One that waits for a vote asks for no other, and one that is below a raised watermark is in no strip of votes.
     let is_waiting = |(_, it): (u16, &ChainStatus)| {
-        it.last_failed.as_ref().is_some_and(|last| {
-            last.at.saturating_mul(1000) > view.now.0.saturating_sub(SHORTEST_QUIET_MS)
+        let denied = it.last_denied.as_ref().filter(|last| is_ahead(it, last.height));
+        let last = it.last_failed.as_ref().map(|last| last.at).max(denied.map(|last| last.at));
+        last.is_some_and(|at| {
+            at.saturating_mul(1000) > view.now.0.saturating_sub(SHORTEST_QUIET_MS)
         })
     };
     let has_stopped = quiet > limit.clamp(SHORTEST_QUIET_MS, LONGEST_QUIET_MS)
@@ -138,6 +144,55 @@ fn height_jump(view: &View, chain: &str) -> Option<Finding> {
          with a height that it has not reached"
     );
     Some(Finding::warning("height_jump", text, remedy).problem_if(true))
+}
+
+/// Whether a watermark was raised above a height: only `state raise` and its like leave it at the last round.
+fn is_ahead(chain: &ChainStatus, height: i64) -> bool {
+    chain.watermark.is_some_and(|mark| mark.round == Round::MAX.get() && mark.height > height)
+}
+
+/// The highest height that a validator has asked for lately, and the members that sign nothing there.
+pub(super) fn members_ahead(view: &View, chain: &str) -> Option<(i64, Vec<u16>)> {
+    let asked = view.of_chain(chain).flat_map(|(_, it)| {
+        let signed = it.last_signed.as_ref().map(|last| (last.height, last.at));
+        let failed = it.last_failed.as_ref().map(|last| (last.height, last.at));
+        [signed, failed, it.last_denied.as_ref().map(|last| (last.height, last.at))]
+    });
+    let lately =
+        asked.flatten().filter(|(_, at)| at.saturating_add(DENIED_FOR) > view.now.0 / 1000);
+    let (height, _) = lately.max()?;
+    let ahead = view.of_chain(chain).filter(|(_, it)| is_ahead(it, height));
+    Some((height, ahead.map(|(member, _)| member).collect()))
+}
+
+fn watermark_ahead(view: &View, own: &ChainStatus) -> Vec<Finding> {
+    let Some((height, ahead)) = members_ahead(view, &own.id) else { return Vec::new() };
+    let finding = |(member, chain): (u16, &ChainStatus)| {
+        let mark = chain.watermark.filter(|_| ahead.contains(&member))?.height;
+        let text = format!(
+            "{}: the chain is at {height}, and member {member} signs nothing up to {mark}",
+            own.id
+        );
+        let remedy = "wait, if its watermark was raised on purpose: it never goes down. A test network that began anew needs \
+                      `cosigner state reset`";
+        let finding = Finding::warning("watermark_ahead", text, remedy).of_member(member);
+        Some(finding.problem_if(own.able.len() < own.threshold.into()))
+    };
+    view.of_chain(&own.id).filter_map(finding).collect()
+}
+
+/// A chain that was handed over has a finding of its own.
+fn ceiling(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Finding> {
+    let words = |chain: &ChainStatus| chain.ceiling.map_or("none".to_owned(), |it| it.to_string());
+    let text = format!(
+        "chain {}: the ceiling of member {member} differs: {} there, {} here",
+        own.id,
+        words(other),
+        words(own)
+    );
+    let remedy = "give all cosigners the same one, or none: see `cosigner state ceiling --help`";
+    (own.ceiling != other.ceiling && own.ceiling != HANDED_OVER && other.ceiling != HANDED_OVER)
+        .then(|| Finding::warning("settings_differ", text, remedy).of_member(member))
 }
 
 /// Each member that has `rpc` has asked in vain.

@@ -18,7 +18,7 @@ use crate::history::{Event, History};
 use crate::home::{LoadedChain, LoadedKey, LoadedWatermark};
 use crate::ops::SharedDurations;
 use crate::privval::Dialect;
-use crate::signing::{ChainKey, ChainKeyError, Snapshot, Starting, WholeKeyInfo};
+use crate::signing::{ChainKey, ChainKeyError, Snapshot, Start, Starting, WholeKeyInfo};
 use crate::types::{ChainId, Cluster, Hrs, MemberId, PublicKey, Threshold};
 use crate::watermark::{FileError, ReadFile, Record, WatermarkFile, Watermarked, file_name};
 
@@ -61,7 +61,7 @@ pub(super) struct ChainParts {
     /// What is remembered of the votes of all chains.
     pub(super) history: History,
     /// Whether this start asks the other members what was signed.
-    pub(super) is_recovering: bool,
+    is_recovering: bool,
     /// A second handle to each writer, by the name of its file.
     pub(super) handles: BTreeMap<String, WriterHandle>,
 }
@@ -75,6 +75,11 @@ fn begin(
 }
 
 impl ChainParts {
+    pub(super) fn new(history: History, start: &Start) -> Self {
+        let is_recovering = matches!(start, Start::StateRecovery { .. });
+        Self { history, is_recovering, ..Self::default() }
+    }
+
     /// Starts the threads of a chain's watermark and whole key. `cluster` is `None` for a node alone.
     pub(super) fn add(
         &mut self,

@@ -203,9 +203,7 @@ impl Node {
         place.leave_out(unserved, &home)?;
         // Start the threads that block: watermark writers, whole keys, incarnations.
         let (me, watermarks) = (place.options.me, home.watermarks());
-        let is_recovering = matches!(place.options.start, Start::StateRecovery { .. });
-        let mut parts =
-            ChainParts { history: history.clone(), is_recovering, ..ChainParts::default() };
+        let mut parts = ChainParts::new(history.clone(), &place.options.start);
         for (chain, loaded) in chains {
             parts.add(me, place.listed().as_deref(), chain, loaded, &watermarks, &events)?;
         }

@@ -243,6 +243,7 @@ fn each_alert_fires_by_the_fault_that_it_is_for() {
     }));
     fires("CosignerMemberMisbehaves", &[("member", "1"), ("kind", "forbidden_bytes")]);
     fires("CosignerValidatorAway", &[("addr", &away)]);
+    fires("CosignerFinding", &[("finding", "settings_differ"), ("peer", "1")]);
     fires("CosignerRequestsDenied", &[("reason", "conflicting_data"), ("chain_id", CHAIN)]);
     fires("CosignerDiskSlow", &[("job", JOB)]);
     if is_exported("cosigner_missed_precommits_total") {

@@ -3,6 +3,7 @@
 
 mod blocks;
 mod machines;
+mod members;
 
 use std::fs;
 use std::time::Duration;

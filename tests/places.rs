@@ -73,7 +73,7 @@ fn a_node_starts_while_the_addresses_that_it_listens_on_are_not_there_yet() {
     let log = ceremony.root.path().join("log");
     let mut process = Process::start(command, &log);
     let said = || tail(&log, 50);
-    wait::until(Duration::from_secs(30), said, || said().contains("started"));
+    wait::until(Duration::from_secs(30), said, || said().contains(": started "));
     for late in ["203.0.113.1 is not an address", "203.0.113.2 is not an address"] {
         assert!(said().contains(late), "{}", said());
     }

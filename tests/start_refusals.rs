@@ -200,7 +200,7 @@ impl Running {
         command.args(["start", "--ops-listen", "", "--home"]).arg(ceremony.home(id));
         let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
         let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
-        let started = lines.by_ref().any(|line| line.unwrap().contains("started"));
+        let started = lines.by_ref().any(|line| line.unwrap().contains(": started "));
         assert!(started, "the node has ended");
         // Somebody has to read on, or the node's log blocks it.
         std::thread::spawn(move || lines.for_each(drop));

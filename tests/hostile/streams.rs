@@ -100,8 +100,16 @@ pub fn cuts() -> Vec<Case> {
             let pings = delimited(&ping()).repeat(5000);
             let line = bad.line();
             line.send(&pings).unwrap();
-            for _ in 0..5000 {
+            // The replies take long through the small buffer of this end. A further ping now and
+            // then keeps the signer, which has written them all, from taking that for silence.
+            let (mut due, mut read) = (5000, 0);
+            while read < due {
                 assert_eq!(line.receive().unwrap(), [0x42, 0]);
+                read += 1;
+                if read % 50 == 0 {
+                    line.send_message(&ping()).unwrap();
+                    due += 1;
+                }
             }
         }),
     ]

@@ -42,7 +42,7 @@ pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};
 pub use import::{Dialect, ImportError, Verify, highest, read_state};
 pub use inspect::{list, peek};
-pub use merge::{Told, merge, merge_records};
+pub use merge::{Told, has_unconfirmed_limit, merge, merge_records};
 pub use observed_height::ObservedHeight;
 pub use rule::{Decision, Elsewhere, JumpLimit, MAX_CREDIT, Mark, Record, decide};
 pub use slot::{SLOT_BYTES, Stored, file_name};

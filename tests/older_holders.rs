@@ -83,3 +83,22 @@ fn a_watermark_that_was_written_more_often_is_still_an_older_one() {
     disk::copy(cluster.home(1), &copy);
     asks_the_others(&mut cluster, 1, &copy);
 }
+
+/// Somebody has copied it, in the place of one that was lost. Its numbers are higher, whatever it says.
+#[test]
+fn the_watermark_of_another_member_proves_nothing() {
+    let mut cluster = Cluster::new(Shape::new(2, 2));
+    cluster.start_all();
+    // Its file counts on from the time of this start.
+    cluster.kill(2);
+    cluster.reboot(2);
+    cluster.start(2);
+    cluster.wait_all_ready();
+    cluster.terminate(1);
+    let [own, other] = [1, 2].map(|id| disk::watermark_file(cluster.home(id)));
+    fs::copy(other, own).unwrap();
+    let copy = cluster.directory().join("home");
+    disk::copy(cluster.home(1), &copy);
+    asks_the_others(&mut cluster, 1, &copy);
+    assert!(cluster.log(1).contains("was written by another process"), "{}", cluster.log(1));
+}

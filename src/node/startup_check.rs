@@ -121,7 +121,8 @@ impl Found {
         let is_proven = !lost
             && refuted.is_none()
             && (is_proven_earlier
-                || is_in_boot_record(membership, here, &disk, is_operator_trusted));
+                || is_in_boot_record(membership, here, &disk, is_operator_trusted))
+            && !has_foreign_file(here.filter(|_| !is_proven_earlier).or(earlier.as_ref()), &disk);
         say_who_vouched(incarnations, is_proven);
         // The others know whether the cluster signs on.
         let handed_over = chains.iter().find(|(_, chain)| chain.is_handed_over());
@@ -208,6 +209,16 @@ impl Found {
             Start::StateRecovery { needed, lost, is_operator_trusted: self.is_operator_trusted }
         }
     }
+}
+
+/// Whether a watermark file is not the one that the boot record has seen.
+fn has_foreign_file(boot_record: Option<&BootRecord>, disk: &BTreeMap<String, u64>) -> bool {
+    let watermarks = disk.iter().filter(|(name, _)| *name != INCARNATIONS);
+    let foreign = boot_record.and_then(|it| it.written_elsewhere(watermarks));
+    if let Some(file) = foreign {
+        warn!(%file, "this watermark file was written by another process than the last one here: asking the other cosigners");
+    }
+    foreign.is_some()
 }
 
 /// Says whether the operator's word for this disk (`state trust-disk`) counts: only with what that has noted in memory.

@@ -117,6 +117,10 @@ const UNLISTED: &str = "another member says that it has a share, and this cosign
 const FORMER_SHARES: &str = "it has answered, but its shares are former ones, so it does not know who has signed since; if this disk was \
      never put back, stop this cosigner, run `cosigner state trust-disk`, start it, and run `cosigner reshare`";
 
+/// Why more answers are needed than usual.
+const UNCONFIRMED: &str =
+    "it has to answer, too: the others disagree about a ceiling, a handover or the shares in use";
+
 /// Most chains and keys in one answer that are unknown here. With 14 peers, all of them still fit
 /// into one answer of this member.
 const MOST_UNKNOWN_CHAINS: usize = 256;
@@ -134,6 +138,12 @@ struct PendingAnswer {
 /// The members that can have signed with any key, as far as this one knows.
 fn signers(cx: &Context, unserved: &UnservedChains) -> KnownSigners {
     KnownSigners::of_all(cx.participant.signers().chain(unserved.signers()))
+}
+
+/// Whether a limit that too few have told may yet be confirmed by a member that has not answered.
+fn waits_for_confirmation(cx: &Context, answers: &RecoveryAnswers) -> bool {
+    let told = |chain: &ChainId, key: &_| answers.told(chain, key, cx.wall);
+    !answers.missing().is_empty() && cx.participant.has_unconfirmed_limit(told, cx.wall)
 }
 
 impl StateRecovery {
@@ -326,7 +336,11 @@ impl StateRecovery {
                 snapshot.counted = answers.counted().collect();
                 let others = cx.members.iter().filter(|&&member| member != cx.me);
                 let missing = others.filter(|&member| !snapshot.counted.contains(member));
-                let why = |member| answers.passed_over().get(member).map(ToString::to_string);
+                let is_unconfirmed = answers.is_enough() && waits_for_confirmation(cx, answers);
+                let why = |member| match answers.passed_over().get(member) {
+                    Some(why) => Some(why.to_string()),
+                    None => is_unconfirmed.then(|| UNCONFIRMED.to_owned()),
+                };
                 snapshot.missing = missing.map(|member| (*member, why(member))).collect();
                 let others = answers.missing().into_iter().filter_map(|member| {
                     let why = match cx.members.contains(&member) {
@@ -395,7 +409,7 @@ impl StateRecovery {
     fn hear_all(&mut self, cx: &mut Context) {
         let Phase::Asking(answers) = &self.phase else { return };
         let heard = answers.counted().count().saturating_add(1);
-        if !answers.is_enough() {
+        if !answers.is_enough() || waits_for_confirmation(cx, answers) {
             return;
         }
         let until = *self.hears_all_until.get_or_insert(cx.now + ANSWER_TIMEOUT);

@@ -29,6 +29,9 @@ pub use slot::BootRecordSlot;
 use format::{Content, ENTRY_BYTES};
 use kept::Kept;
 
+/// Writes of a file that its boot record may have missed: one by a process that was killed, and one by each start that failed since.
+const MOST_UNSEEN_WRITES: u64 = 8;
+
 /// The boot record of one state directory, locked, with the content that the previous process left.
 #[derive(Debug)]
 pub struct BootRecord {
@@ -118,6 +121,20 @@ impl BootRecord {
             return Err(Unproven::OtherTag { witness: found.tag, disk: *tag });
         }
         found.reached_by(disk)
+    }
+
+    /// A file that was written far more often than this boot record has seen: by somebody else, such as the member from which it
+    /// was copied. Its number then says nothing about what was signed here.
+    #[must_use]
+    pub fn written_elsewhere<'d>(
+        &self,
+        mut disk: impl Iterator<Item = (&'d String, &'d u64)>,
+    ) -> Option<&'d String> {
+        let files = &self.found.as_ref()?.files;
+        let is_far_ahead = |name: &String, seq: u64| {
+            files.get(name).is_some_and(|seen| seq > seen.saturating_add(MOST_UNSEEN_WRITES))
+        };
+        disk.find(|(name, seq)| is_far_ahead(name, **seq)).map(|(name, _)| name)
     }
 
     /// Whether it was written since this machine booted.

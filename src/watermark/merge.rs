@@ -42,22 +42,45 @@ pub fn merge_records(
     threshold: Threshold,
     now: UnixMillis,
 ) -> Option<Record> {
+    merge_confirmed(own, told, threshold, threshold.limit_tellers(), now)
+}
+
+/// Whether some peers tell a limit, but too few for it to count. The other peers have to be heard then: if each disk that goes back
+/// dropped it, soon nobody would have it.
+#[must_use]
+pub fn has_unconfirmed_limit(
+    own: Option<&Record>,
+    told: &[Told],
+    threshold: Threshold,
+    now: UnixMillis,
+) -> bool {
+    merge_confirmed(own, told, threshold, 1, now) != merge_records(own, told, threshold, now)
+}
+
+/// [`merge_records`], where a limit counts if `needed` peers tell it.
+fn merge_confirmed(
+    own: Option<&Record>,
+    told: &[Told],
+    threshold: Threshold,
+    needed: usize,
+    now: UnixMillis,
+) -> Option<Record> {
     let merged = merge(own, told.iter().map(|it| it.record.mark()), now);
     let record = merged.or_else(|| own.cloned())?;
     let mut lowest: Vec<u32> = told.iter().map(|it| it.record.lowest()).collect();
     lowest.sort_unstable_by_key(|lowest| Reverse(*lowest));
-    let tellers = tellers(told, threshold, |record| record.lowest() > 0);
+    let tellers = tellers(told, needed, |record| record.lowest() > 0);
     let record = record.with_lowest(lowest.get(tellers - 1).copied().unwrap_or(0));
-    let record = record.with_ceiling(ceiling(own, told, threshold));
-    let record = record.with_elsewhere(elsewhere(own, told, threshold));
+    let record = record.with_ceiling(ceiling(own, told, needed));
+    let record = record.with_elsewhere(elsewhere(own, told, threshold, needed));
     (own != Some(&record)).then_some(record)
 }
 
 /// How many must tell a limit: of those that can know of it. Whoever does not serve the chain may have been left out when it was
 /// set.
-fn tellers(told: &[Told], threshold: Threshold, has_limit: impl Fn(&Record) -> bool) -> usize {
+fn tellers(told: &[Told], needed: usize, has_limit: impl Fn(&Record) -> bool) -> usize {
     let know = told.iter().filter(|it| is_serving(it) || has_limit(&it.record)).count();
-    threshold.limit_tellers().min(know).max(1)
+    needed.min(know).max(1)
 }
 
 fn is_serving(told: &Told) -> bool {
@@ -65,8 +88,8 @@ fn is_serving(told: &Told) -> bool {
 }
 
 /// The lowest ceiling that was set (`state ceiling`).
-fn ceiling(own: Option<&Record>, told: &[Told], threshold: Threshold) -> Option<Height> {
-    let tellers = tellers(told, threshold, |record| record.set_ceiling().is_some());
+fn ceiling(own: Option<&Record>, told: &[Told], needed: usize) -> Option<Height> {
+    let tellers = tellers(told, needed, |record| record.set_ceiling().is_some());
     let mut told: Vec<Height> = told.iter().filter_map(|it| it.record.set_ceiling()).collect();
     told.sort_unstable();
     let told = told.get(tellers - 1).copied();
@@ -74,7 +97,12 @@ fn ceiling(own: Option<&Record>, told: &[Told], threshold: Threshold) -> Option<
 }
 
 /// Whether another signer may have signed since the highest record.
-fn elsewhere(own: Option<&Record>, told: &[Told], threshold: Threshold) -> Option<Elsewhere> {
+fn elsewhere(
+    own: Option<&Record>,
+    told: &[Told],
+    threshold: Threshold,
+    needed: usize,
+) -> Option<Elsewhere> {
     // What the operator of this member has handed over he takes back himself.
     if own.is_some_and(|own| own.elsewhere() == Some(Elsewhere::HandedOver)) {
         return Some(Elsewhere::HandedOver);
@@ -88,7 +116,7 @@ fn elsewhere(own: Option<&Record>, told: &[Told], threshold: Threshold) -> Optio
     if serving.len() >= t.min(others).max(2) {
         return None;
     }
-    let tellers = tellers(told, threshold, |record| record.elsewhere().is_some());
+    let tellers = tellers(told, needed, |record| record.elsewhere().is_some());
     let is_told = |count: usize| count >= tellers;
     let handed_over = |it: &&&Record| it.elsewhere() == Some(Elsewhere::HandedOver);
     if is_told(away.iter().filter(handed_over).count()) {

@@ -4,7 +4,7 @@
 use super::Participant;
 use crate::protocol::{KnownWatermark, SignedIncarnation};
 use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{Elsewhere, JumpLimit, Record, Told, merge_records};
+use crate::watermark::{Elsewhere, JumpLimit, Record, Told, has_unconfirmed_limit, merge_records};
 
 impl Participant {
     /// The recorded incarnations that supersede the named ones.
@@ -77,6 +77,18 @@ impl Participant {
     ) -> Option<(&Record, JumpLimit)> {
         let state = self.chains.get(chain).filter(|state| state.key.id == *key && !state.unread)?;
         Some((&state.record, state.height_jump))
+    }
+
+    /// Whether too few of these answers tell a limit that this member would take.
+    pub(in crate::signing) fn has_unconfirmed_limit(
+        &self,
+        told: impl Fn(&ChainId, &KeyId) -> Vec<Told>,
+        now: UnixMillis,
+    ) -> bool {
+        self.chains.iter().any(|(chain, state)| {
+            let own = (!state.unread).then_some(&state.record);
+            has_unconfirmed_limit(own, &told(chain, &state.key.id), state.weakest_threshold(), now)
+        })
     }
 
     /// I8: merges the record with those of other members (`watermark::merge_records`), and gives no shares of generations before

@@ -373,6 +373,30 @@ fn a_member_gets_the_lowest_ceiling_of_the_others_whether_its_file_can_be_read_o
     }
 }
 
+/// Otherwise each disk that goes back would drop it, until too few have it to stop the others.
+#[test]
+fn a_ceiling_that_too_few_have_told_is_not_dropped_before_all_have_answered() {
+    let mut cluster = Cluster::of_leaders(3, 4);
+    let [without, b, first, second] = [1, 2, 3, 4].map(id);
+    cluster.tamper = Some(|message, from, _| {
+        if let Message::RecoveryAnswer(answer) = message
+            && let RecoveryBody::Given { watermarks, .. } = &mut answer.body
+            && from != id(1)
+        {
+            watermarks.iter_mut().for_each(|told| told.ceiling = Height::new(7).ok());
+        }
+    });
+    cluster.crash(b);
+    cluster.boot(b, b, cluster.disk(b));
+    cluster.join(b, &[without, first]);
+    cluster.pass(Duration::from_secs(6));
+    let waiting = cluster.nodes[&b].engine.snapshot().recovery.unwrap();
+    assert!(waiting.missing[&second].as_ref().unwrap().contains("ceiling"));
+    cluster.join(b, &[second]);
+    assert!(cluster.is_state_current(b));
+    assert_eq!(cluster.nodes[&b].engine.snapshot().chains[&chain()].ceiling, Height::new(7).ok());
+}
+
 /// Others may need its word long before its next start.
 #[test]
 fn what_is_held_of_a_chain_that_is_not_served_is_told_at_once() {

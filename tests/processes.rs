@@ -7,6 +7,7 @@
 #![allow(clippy::string_slice, clippy::cast_possible_truncation)]
 #![allow(unreachable_pub, reason = "nothing outside uses this crate")]
 
+mod accidents;
 mod algorithms;
 mod another_chain;
 mod another_signer;

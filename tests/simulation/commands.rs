@@ -1,7 +1,7 @@
 //! What the operator does to a cosigner that he has stopped: `cosigner state …` and `cosigner member replace`.
 
 use cosigner::types::{Height, MemberId};
-use cosigner::watermark::{BootRecord, FileError, Record, Tag, WatermarkFile};
+use cosigner::watermark::{BootRecord, Elsewhere, FileError, Record, Tag, WatermarkFile, peek};
 
 use super::home::forget_memory;
 use super::keys::chain;
@@ -9,11 +9,12 @@ use super::plan::MS;
 use super::start::owner;
 use super::world::{Event, Pid, World};
 
-/// A hand-over to another signer, which begins above the ceiling when all members have it.
+/// A hand-over to another signer, which begins when all members have the limit.
 #[derive(Default)]
 pub struct HandOver {
+    /// The members sign up to this height; without one, they have exported their state.
     ceiling: Option<Height>,
-    left: Vec<MemberId>,
+    has_begun: bool,
 }
 
 impl World {
@@ -27,33 +28,59 @@ impl World {
         }
     }
 
-    /// `state ceiling` on one member after the other.
+    /// `state ceiling` on one member after the other, or `state export`. The backups are from before that.
     pub fn hand_over(&mut self) {
-        if self.hand_over.ceiling.is_none() {
-            self.hand_over.ceiling = Height::new(self.highest() + 2).ok();
-            self.hand_over.left = self.plan.members().into_iter().collect();
-            self.set_next_ceiling();
+        if std::mem::replace(&mut self.hand_over.has_begun, true) {
+            return;
         }
+        for member in self.plan.members() {
+            let home = &self.homes[self.seats[self.own_seat(member)].home];
+            self.copies.push((member, home.copy()));
+        }
+        if self.rng.chance(500) {
+            self.hand_over.ceiling = Height::new(self.highest() + 2).ok();
+        }
+        self.limit_next();
     }
 
-    fn set_next_ceiling(&mut self) {
-        let (ceiling, Some(member)) = (self.hand_over.ceiling, self.hand_over.left.pop()) else {
+    /// Sets the limit on a member that lacks it, as `state show` says. When none does, the other signer begins.
+    fn limit_next(&mut self) {
+        if self.calm {
             return;
-        };
-        let is_set = self.change_watermark(member, |file| file.set_ceiling(ceiling));
-        self.story
-            .tell(self.now, 0, || format!("member {member} has ceiling {ceiling:?}: {is_set}"));
-        // Who never had a share has no watermark, or gets it with the next one.
-        if !is_set && self.homes[self.seats[self.own_seat(member)].home].keys.is_served {
-            self.hand_over.left.insert(0, member);
         }
-        if !self.hand_over.left.is_empty() {
-            let pause = self.rng.between(10, 200) * MS;
-            self.after(pause, Event::Do(Box::new(Self::set_next_ceiling)));
-        } else if !self.calm {
+        let ceiling = self.hand_over.ceiling;
+        let lacks = |member: &MemberId| {
+            let home = &self.homes[self.seats[self.own_seat(*member)].home];
+            match peek(&home.dir, chain(), &self.dealt.key.id) {
+                Ok(stored) if ceiling.is_some() => stored.record.set_ceiling() != ceiling,
+                Ok(stored) => stored.record.elsewhere() != Some(Elsewhere::HandedOver),
+                // Who never had a share has no watermark, or gets it with the next one.
+                Err(_) => home.keys.is_served,
+            }
+        };
+        let Some(member) = self.plan.members().into_iter().find(lacks) else {
+            let above = ceiling.map_or_else(|| self.highest(), Height::get);
             self.figures.handed_over_keys += 1;
-            self.story.tell(self.now, 0, || format!("another signer begins above {ceiling:?}"));
-            self.oracle.elsewhere_above = ceiling.map(Height::get);
+            self.story.tell(self.now, 0, || format!("another signer begins above {above}"));
+            self.oracle.elsewhere_above = Some(above);
+            return self.roll_back_in_turn();
+        };
+        let is_set = self.change_watermark(member, |file| match ceiling {
+            Some(_) => file.set_ceiling(ceiling),
+            None => file.set_elsewhere(Some(Elsewhere::HandedOver)),
+        });
+        self.story
+            .tell(self.now, 0, || format!("member {member} hands over at {ceiling:?}: {is_set}"));
+        let pause = self.rng.between(10, 200) * MS;
+        self.after(pause, Event::Do(Box::new(Self::limit_next)));
+    }
+
+    /// A limit is lost only if several disks forget it, one after the other.
+    fn roll_back_in_turn(&mut self) {
+        if !self.calm {
+            self.roll_back();
+            let pause = self.rng.between(300, 900) * MS;
+            self.after(pause, Event::Do(Box::new(Self::roll_back_in_turn)));
         }
     }
 

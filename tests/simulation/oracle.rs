@@ -250,7 +250,7 @@ impl Oracle {
         let height: i64 = hrs.split('/').next().unwrap().parse().unwrap();
         match self.elsewhere_above {
             Some(ceiling) if height > ceiling => {
-                Err(format!("nothing is signed above the ceiling {ceiling}"))
+                Err(format!("nothing is signed above {ceiling}, where another signer signs"))
             }
             _ => Ok(()),
         }

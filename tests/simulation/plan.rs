@@ -154,7 +154,7 @@ pub enum Trouble {
     Rejoin,
     /// A machine is lost with its keys, and another one takes its place.
     LoseMachine,
-    /// All members get a ceiling, one after the other, and then another signer begins above it.
+    /// All members get a ceiling or export their state, one after the other, and then another signer begins.
     HandOver,
 }
 

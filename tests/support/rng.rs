@@ -7,6 +7,11 @@ use std::time::{SystemTime, UNIX_EPOCH};
 pub struct Rng(u64);
 
 impl Rng {
+    /// The choices of this seed.
+    pub fn new(seed: u64) -> Self {
+        Self(seed)
+    }
+
     /// Seeded from `COSIGNER_TEST_SEED`, else from the clock. Prints the seed.
     pub fn from_environment() -> Self {
         let seed = env::var("COSIGNER_TEST_SEED").map_or_else(

@@ -6,7 +6,6 @@
 //! Raw bytes need a [`RawAllowed`](crate::privval::RawAllowed). Bytes of gRPC clients need a
 //! [`ServiceMessage`], which exists only for keys that no chain uses.
 //!
-//! - [`grants`](GrantSet): counts grants, and is the only place that creates a [`Granted`].
 //! - [`service`](ServiceKey): the receipt that no chain uses a key.
 //! - `file`: a key file in memory.
 //! - `pkcs11`: a token behind its PKCS#11 module. Cargo feature `pkcs11`.
@@ -16,7 +15,6 @@
 mod awskms;
 mod fault;
 mod file;
-mod grants;
 mod lazy_key;
 mod open;
 mod permit;
@@ -36,12 +34,12 @@ mod tests_support;
 
 use crate::types::PublicKey;
 
+pub use cosigner_core::grants::{GrantSet, Granted, Granting, content_hash};
 pub use fault::KeyFault;
 #[cfg(fuzzing)]
 #[doc(hidden)]
 pub use file::fuzz_key_file;
 pub use file::{ExpandedKey, FileKeyError, KeyFile};
-pub use grants::{GrantFault, GrantSet, Granted, Granting, content_hash};
 pub use open::{Backends, OpenError};
 pub use permit::{Permit, Signatures};
 pub use secret_file::{SecretFileError, read as read_secret_file};

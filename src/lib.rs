@@ -15,13 +15,12 @@
 // They panic where nobody reads any more, and wait for whoever reads slowly.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
-pub mod frost;
 pub mod privval;
-pub mod types;
-pub mod watermark;
+#[doc(inline)]
+pub use cosigner_core::{frost, types, watermark};
 
 #[doc(hidden)]
-pub mod access;
+pub use cosigner_core::{access, fs};
 #[doc(hidden)]
 pub mod backend;
 #[doc(hidden)]
@@ -32,8 +31,6 @@ pub mod config;
 pub mod custody;
 #[doc(hidden)]
 pub mod doctor;
-#[doc(hidden)]
-pub mod fs;
 #[doc(hidden)]
 pub mod history;
 #[doc(hidden)]

@@ -1,37 +1,19 @@
-//! The validator's protocol: messages to checked fields, canonical sign bytes, framing, SecretConnection, noise.
+//! The validator's protocol. Messages and sign bytes are those of `cosigner-core`; here are the transports that carry them:
+//! framing, SecretConnection, noise.
 
-mod canonical;
-mod dialect;
-mod extension;
-mod fields;
 mod framing;
 pub mod noise;
-mod raw;
-mod reply;
-mod request;
 mod sealed;
 pub mod secret_connection;
-mod wire;
 
-pub use canonical::{
-    CanonicalError, extension_sign_bytes, extension_sign_bytes_len, parse_sign_bytes, sign_bytes,
-};
-pub use dialect::{Dialect, RawBytes, UnknownWord, Version};
-pub use extension::{Extension, ExtensionSignature, MAX_EXTENSION_BYTES};
-/// [`FieldsDiff`] by its name in 0.1.0.
-#[doc(hidden)]
-pub use fields::FieldsDiff as Likeness;
-pub use fields::{BlockId, Fields, FieldsDiff, Hash, Kind, Proposal, Vote, VoteKind};
+#[doc(inline)]
+pub use cosigner_core::privval::*;
 pub use framing::{FramingError, MAX_REQUEST_BYTES, MessageReader, write_message};
-pub use raw::{MAX_RAW_BYTES, RawAllowed, RawMessage, RawRefused};
-pub use reply::{Echo, Reply, ReplyError, ReplyKind, SignedReply};
-pub use request::{InvalidRequest, Request, RequestError, SignRequest, parse, parse_for};
 
-/// The messages of `proto/privval.proto`, as decoded and not yet checked.
-#[allow(missing_docs, clippy::all, clippy::pedantic)]
-pub mod proto {
-    include!("../proto/privval.rs");
-}
-
+/// Puts the length in front of a message.
 #[cfg(test)]
-mod fixtures;
+fn delimited(body: &[u8]) -> Vec<u8> {
+    let mut bytes = Vec::new();
+    prost::encoding::encode_varint(body.len() as u64, &mut bytes);
+    [&bytes, body].concat()
+}

@@ -7,16 +7,13 @@ mod message;
 mod misbehaviour;
 mod signed_incarnation;
 
-use std::fmt;
-
 pub use certificates::{CertificateError, Certificates, MemberCertificates};
+pub use cosigner_core::protocol::*;
 pub(crate) use identity::pin_of;
 pub use identity::{Identity, IdentityError};
 pub use message::{
-    Answer, AnswerBody, ApprovalRequest, Carried, Failure, Forward, Forwarded, Grant, Hello,
-    KnownSigners, KnownWatermark, Message, Outcome, RawAnswer, RawAnswerBody, RawShareRequest,
-    RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed,
-    Signer, SigningSet, Standing,
+    Forward, Forwarded, Hello, Message, Outcome, RecoveryAnswer, RecoveryBody, Report, RequestId,
+    Signed, Standing,
 };
 pub use misbehaviour::Misbehaviour;
 pub use signed_incarnation::{
@@ -26,12 +23,18 @@ pub use signed_incarnation::{
 /// Version of the protocol between members. Members of different versions do not connect.
 pub const PROTOCOL: u32 = 4;
 
-/// Identifies a link. A process never uses a number twice.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct LinkId(pub u64);
-
-impl fmt::Display for LinkId {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
+/// Every failure, for tests that encode and decode them all.
+#[cfg(test)]
+pub(crate) const ALL_FAILURES: [Failure; 11] = [
+    Failure::UnknownNonce,
+    Failure::OtherIncarnation,
+    Failure::SupersededSigner,
+    Failure::UnknownKey,
+    Failure::OtherSetup,
+    Failure::Malformed,
+    Failure::State,
+    Failure::Busy,
+    Failure::UnknownExtension,
+    Failure::Fenced,
+    Failure::RefusedExtension,
+];

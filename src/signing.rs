@@ -5,7 +5,7 @@
 //! test can therefore run a whole cluster in one thread and repeat the run exactly: collections are
 //! iterated in a fixed order, never in the order of a hash.
 //!
-//! - [`participant`](Participant): the member's side. Rule, watermark, nonces, shares.
+//! - [`Participant`]: the member's side, in `cosigner-core`. Rule, watermark, nonces, shares.
 //! - [`coordinator`](Coordinator): the leader's side. It orders requests, chooses signing sets and
 //!   aggregates shares. For a whole key it collects grants.
 //! - `raw`: signatures over raw bytes that cannot be a vote. They take a path of their own.
@@ -14,13 +14,10 @@
 
 mod coordinator;
 mod engine;
-mod key;
 mod latency_estimator;
-mod participant;
 mod recovery;
 mod request_trace;
 mod requests;
-mod state_current;
 mod task;
 mod verified;
 mod whole_keys;
@@ -28,20 +25,19 @@ mod whole_keys;
 pub use crate::protocol::Misbehaviour;
 pub use coordinator::raw_session::{RawReply, RawRequestTrace, RawVerdict};
 pub use coordinator::{Coordinator, Origin};
+pub use cosigner_core::key::{ChainKey, ChainKeyError, WholeKeyInfo};
+pub use cosigner_core::participant::{Participant, Starting};
+pub use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
+pub use cosigner_core::state_current::{DiskAtStart, Holders, Start, StateCurrent};
 pub use engine::hindrance::Hindrance;
 pub use engine::{
     Cause, ChainSnapshot, Effect, Engine, EngineOptions, Input, PeerSnapshot, Replica, Reply,
     Snapshot, Verdict,
 };
-pub use key::{ChainKey, ChainKeyError, WholeKeyInfo};
-pub use participant::pending_response::{Caller, ReadyResponse};
-pub use participant::{Participant, Starting};
-pub use recovery::{PassedOver, RecoverySnapshot, Start, UnconfiguredChain, UnservedKey};
+pub use recovery::RecoverySnapshot;
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::route::{Route, route};
-pub use state_current::StateCurrent;
 pub use task::{Computed, Task};
-pub use verified::Verified;
 
 #[cfg(test)]
 pub(crate) mod tests;

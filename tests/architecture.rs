@@ -7,10 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use crate::code::{root, rust_code};
 
-/// A module of `src/`, in the order in which they stand on each other.
+/// A module of a crate, in the order in which they stand on each other.
 struct Module {
     name: &'static str,
     holds: &'static str,
@@ -18,7 +19,8 @@ struct Module {
     uses: &'static [&'static str],
 }
 
-const MODULES: [Module; 24] = [
+/// `core/src/`.
+const CORE: [Module; 13] = [
     Module {
         name: "types",
         holds: "chain id, height, round, step and their order, members, threshold (2t ≤ n cannot be made), incarnation",
@@ -36,7 +38,7 @@ const MODULES: [Module; 24] = [
     },
     Module {
         name: "privval",
-        holds: "a validator's messages ↔ checked fields, canonical sign bytes, framing, SecretConnection, noise",
+        holds: "a validator's messages ↔ checked fields, canonical sign bytes, raw bytes that can be no vote",
         uses: &["types"],
     },
     Module {
@@ -46,107 +48,142 @@ const MODULES: [Module; 24] = [
     },
     Module {
         name: "watermark",
-        holds: "the double-sign rule, pure; the two-slot file; state files of other programs, in and out",
+        holds: "the double-sign rule, pure; the two-slot file; the boot record; state files of other programs, in and out",
         uses: &["access", "fs", "types", "privval"],
     },
     Module {
-        name: "store",
-        holds: "sled, and writes that are durable when they return",
-        uses: &["access", "fs"],
-    },
-    Module {
-        name: "keystore",
-        holds: "identity and shares at rest, sealed to their member list, encrypted or in clear",
-        uses: &["fs", "types", "frost", "store"],
-    },
-    Module {
-        name: "raft",
-        holds: "openraft: log, state machine, network, leadership as others see it",
-        uses: &["types", "privval", "store"],
-    },
-    Module {
         name: "protocol",
-        holds: "what cosigners say to each other, incarnations signed by their members, misbehaviour; no sockets",
+        holds: "what a coordinator asks of a member, and the answers",
         uses: &["types", "privval", "frost", "watermark"],
     },
     Module {
-        name: "peer",
-        holds: "links between cosigners: pinned TLS, messages as bytes, Raft's channels",
-        uses: &["types", "privval", "frost", "watermark", "protocol"],
+        name: "key",
+        holds: "a chain's key as one member holds it",
+        uses: &["types", "privval", "frost"],
     },
     Module {
-        name: "custody",
-        holds: "shares made by members that run: of a new key, of one that another program has split, or new ones of a key that signs meanwhile",
-        uses: &["types", "frost"],
+        name: "verified",
+        holds: "signatures that have verified",
+        uses: &["types", "privval", "frost", "key"],
     },
     Module {
-        name: "backend",
-        holds: "whole keys: file, PKCS#11, AWS KMS; grants, and the receipt that a complete set of them makes; the receipt of a key in no chain",
-        uses: &["access", "fs", "types", "privval", "watermark", "protocol"],
+        name: "grants",
+        holds: "approvals for a whole key, and the receipt that a complete set of them makes",
+        uses: &["types", "privval", "watermark", "protocol"],
     },
     Module {
-        name: "signing",
-        holds: "requests, coordinator, participant, state recovery: all of a signature but what needs sockets, disks or clocks",
-        uses: &["types", "privval", "frost", "watermark", "raft", "protocol", "backend"],
+        name: "state_current",
+        holds: "the receipt that a disk is current, and the decisions that give it",
+        uses: &["types", "watermark", "key"],
     },
     Module {
-        name: "validator",
-        holds: "one connection to one validator: dial, handshake, answer in order, redial",
-        uses: &["types", "privval", "protocol", "signing"],
-    },
-    Module {
-        name: "service",
-        holds: "signatures over gRPC with keys that are in no chain: callers, keys' threads, connections",
-        uses: &["types", "protocol", "peer", "backend"],
-    },
-    Module {
-        name: "history",
-        holds: "the newest votes, and why one was late or missing, from what all members remember",
-        uses: &["types", "signing"],
-    },
-    Module {
-        name: "ops",
-        holds: "findings, and what shows them: the live page, health, status, metrics, log lines; the comparison with blocks",
-        uses: &["types", "signing", "history"],
-    },
-    Module {
-        name: "localnet",
-        holds: "a cluster and a small validator on this machine, to try them out",
-        uses: &["fs", "types", "privval", "ops"],
-    },
-    Module {
-        name: "config",
-        holds: "cosigner.toml and cluster.toml: text, and the checked settings in it",
-        uses: &["types", "privval", "watermark", "backend", "validator", "service"],
-    },
-    Module {
-        name: "home",
-        holds: "a home: its paths, modes and lock; opening all of it; its shares while they are renewed",
+        name: "participant",
+        holds: "a member's side of a signature: nonces, the rule, shares that wait for their write",
         uses: &[
-            "access",
-            "fs",
             "types",
             "privval",
             "frost",
             "watermark",
-            "store",
-            "keystore",
             "protocol",
-            "custody",
-            "backend",
-            "service",
-            "config",
+            "key",
+            "verified",
+            "grants",
+            "state_current",
         ],
+    },
+    Module {
+        name: "recovery",
+        holds: "state recovery: whose answers a member needs, and what it adopts",
+        uses: &["types", "watermark", "protocol", "state_current", "participant"],
+    },
+];
+
+/// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
+const PROGRAM: [Module; 19] = [
+    Module {
+        name: "privval",
+        holds: "the transports of a validator's messages: framing, SecretConnection, noise",
+        uses: &[],
+    },
+    Module {
+        name: "store",
+        holds: "sled, and writes that are durable when they return",
+        uses: &[],
+    },
+    Module {
+        name: "keystore",
+        holds: "identity and shares at rest, sealed to their member list, encrypted or in clear",
+        uses: &["store"],
+    },
+    Module {
+        name: "raft",
+        holds: "openraft: log, state machine, network, leadership as others see it",
+        uses: &["store"],
+    },
+    Module {
+        name: "protocol",
+        holds: "all that cosigners say to each other, incarnations signed by their members, misbehaviour; no sockets",
+        uses: &[],
+    },
+    Module {
+        name: "peer",
+        holds: "links between cosigners: pinned TLS, messages as bytes, Raft's channels",
+        uses: &["protocol"],
+    },
+    Module {
+        name: "custody",
+        holds: "shares made by members that run: of a new key, of one that another program has split, or new ones of a key that signs meanwhile",
+        uses: &[],
+    },
+    Module {
+        name: "backend",
+        holds: "whole keys: file, PKCS#11, AWS KMS; the receipt of a key in no chain",
+        uses: &[],
+    },
+    Module {
+        name: "signing",
+        holds: "requests, coordinator, and the messages of a state recovery: all of a signature but what needs sockets, disks or clocks",
+        uses: &["raft", "protocol", "backend"],
+    },
+    Module {
+        name: "validator",
+        holds: "one connection to one validator: dial, handshake, answer in order, redial",
+        uses: &["protocol", "signing"],
+    },
+    Module {
+        name: "service",
+        holds: "signatures over gRPC with keys that are in no chain: callers, keys' threads, connections",
+        uses: &["protocol", "peer", "backend"],
+    },
+    Module {
+        name: "history",
+        holds: "the newest votes, and why one was late or missing, from what all members remember",
+        uses: &["signing"],
+    },
+    Module {
+        name: "ops",
+        holds: "findings, and what shows them: the live page, health, status, metrics, log lines; the comparison with blocks",
+        uses: &["signing", "history"],
+    },
+    Module {
+        name: "localnet",
+        holds: "a cluster and a small validator on this machine, to try them out",
+        uses: &["ops"],
+    },
+    Module {
+        name: "config",
+        holds: "cosigner.toml and cluster.toml: text, and the checked settings in it",
+        uses: &["backend", "validator", "service"],
+    },
+    Module {
+        name: "home",
+        holds: "a home: its paths, modes and lock; opening all of it; its shares while they are renewed",
+        uses: &["store", "keystore", "protocol", "custody", "backend", "service", "config"],
     },
     Module {
         name: "node",
         holds: "joins sockets, files, clocks and threads; decides nothing about signing",
         uses: &[
-            "fs",
-            "types",
-            "privval",
-            "frost",
-            "watermark",
             "store",
             "raft",
             "protocol",
@@ -165,18 +202,12 @@ const MODULES: [Module; 24] = [
     Module {
         name: "doctor",
         holds: "what is unfit about a machine, a disk, a cluster or a chain's watermark; changes nothing",
-        uses: &["access", "types", "watermark", "protocol", "peer", "ops", "config"],
+        uses: &["protocol", "peer", "ops", "config"],
     },
     Module {
         name: "cli",
         holds: "the commands, a file each",
         uses: &[
-            "access",
-            "fs",
-            "types",
-            "privval",
-            "frost",
-            "watermark",
             "store",
             "keystore",
             "raft",
@@ -195,8 +226,32 @@ const MODULES: [Module; 24] = [
     },
 ];
 
+const CRATES: [(&str, &[Module]); 2] = [("core/src/", &CORE), ("src/", &PROGRAM)];
+
+/// The core, and what the program passes on of it under its own name.
+const PASSED_ON: [&str; 6] = ["types", "access", "fs", "privval", "frost", "watermark"];
+
+/// What the core must not need, not even through another package.
+const NOT_IN_THE_CORE: [&str; 8] =
+    ["tokio", "mio", "socket2", "tonic", "openraft", "sled", "rustls", "aws-config"];
+
+/// Most lines of the core without its tests, and of the files that its front page has an auditor read.
+const MOST_LINES: (usize, usize) = (13_000, 6_500);
+
 /// Modules that are given time and messages, and never take them.
-const WITHOUT_IO: [&str; 5] = ["types", "frost", "protocol", "custody", "signing"];
+const WITHOUT_IO: [&str; 11] = [
+    "types",
+    "frost",
+    "protocol",
+    "key",
+    "verified",
+    "grants",
+    "state_current",
+    "participant",
+    "recovery",
+    "custody",
+    "signing",
+];
 const IO: [&str; 6] =
     ["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"];
 
@@ -221,7 +276,8 @@ fn page(name: &str) -> String {
 /// Every file that the product is made of: what `lib.rs` and its modules declare outside tests.
 fn sources() -> Vec<Source> {
     let mut sources = Vec::new();
-    let mut waiting = vec![PathBuf::from("src/lib.rs"), PathBuf::from("src/main.rs")];
+    let mut waiting =
+        Vec::from(["src/lib.rs", "src/main.rs", "core/src/lib.rs"].map(PathBuf::from));
     while let Some(path) = waiting.pop() {
         let text = fs::read_to_string(root().join(&path)).unwrap();
         let text = without_tests(&text);
@@ -230,7 +286,8 @@ fn sources() -> Vec<Source> {
             stem => path.with_file_name(stem),
         };
         for line in text.lines() {
-            let declared = line.trim_start_matches("pub ").strip_prefix("mod ");
+            let visible = line.strip_prefix("pub").and_then(|rest| rest.split_once(' '));
+            let declared = visible.map_or(line, |(_, rest)| rest).strip_prefix("mod ");
             // Generated code is declared with braces.
             if let Some(name) = declared.and_then(|rest| rest.strip_suffix(';')) {
                 waiting.push(directory.join(format!("{name}.rs")));
@@ -254,7 +311,7 @@ fn without_tests(text: &str) -> String {
             continue;
         }
         let indent = &line[..line.len() - line.trim_start().len()];
-        let ends = [format!("{indent}}}"), format!("{indent}}};")];
+        let ends = [format!("{indent}}}"), format!("{indent}}};"), format!("{indent}];")];
         let mut item = lines.next().unwrap();
         while item.trim_start().starts_with("#[") {
             item = lines.next().unwrap();
@@ -274,7 +331,7 @@ fn without_comments(text: &str) -> String {
 
 /// `src/peer/wire.rs` is in module `peer`; `lib.rs` and `main.rs` are in none.
 fn module_of(path: &str) -> Option<&str> {
-    let name = path.strip_prefix("src/")?.split(['/', '.']).next()?;
+    let name = path.split_once("src/")?.1.split(['/', '.']).next()?;
     (name != "lib" && name != "main").then_some(name)
 }
 
@@ -313,12 +370,12 @@ fn modules_used(code: &str) -> BTreeSet<String> {
 }
 
 /// Module → modules used → a file that does so.
-fn edges() -> BTreeMap<String, BTreeMap<String, String>> {
+fn edges(directory: &str) -> BTreeMap<String, BTreeMap<String, String>> {
     let mut edges: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
-    for source in sources() {
+    for source in sources().into_iter().filter(|it| it.path.starts_with(directory)) {
         let Some(module) = module_of(&source.path) else { continue };
         for used in modules_used(&without_comments(&source.text)) {
-            if used != module {
+            if used != module && !(directory == "src/" && PASSED_ON.contains(&used.as_str())) {
                 edges.entry(module.to_owned()).or_default().insert(used, source.path.clone());
             }
         }
@@ -328,51 +385,100 @@ fn edges() -> BTreeMap<String, BTreeMap<String, String>> {
 
 #[test]
 fn every_module_is_in_the_table_and_uses_only_modules_above_it() {
-    let lib = fs::read_to_string(root().join("src/lib.rs")).unwrap();
-    let declared = lib.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
-    let listed: BTreeSet<&str> = MODULES.iter().map(|module| module.name).collect();
-    assert_eq!(declared.collect::<BTreeSet<&str>>(), listed);
-    let mut above = BTreeSet::new();
-    for module in &MODULES {
-        for used in module.uses {
-            assert!(
-                above.contains(used),
-                "{} may not use {used}: it does not stand above it",
-                module.name
-            );
+    for (directory, modules) in CRATES {
+        let lib = page(&format!("{directory}lib.rs"));
+        let declared =
+            lib.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
+        let listed: BTreeSet<&str> = modules.iter().map(|module| module.name).collect();
+        assert_eq!(declared.collect::<BTreeSet<&str>>(), listed);
+        let mut above = BTreeSet::new();
+        for Module { name, uses, .. } in modules {
+            for used in *uses {
+                assert!(
+                    above.contains(used),
+                    "{name} may not use {used}: it does not stand above it"
+                );
+            }
+            above.insert(name);
         }
-        above.insert(module.name);
     }
 }
 
 #[test]
 fn modules_use_what_the_table_says_and_nothing_else() {
-    let found = edges();
     let mut wrong = String::new();
-    for module in &MODULES {
-        let found = found.get(module.name).cloned().unwrap_or_default();
-        for (used, file) in &found {
-            if !module.uses.contains(&used.as_str()) {
-                let _ = writeln!(
-                    wrong,
-                    "{file}: {} uses {used}, which the table does not allow",
-                    module.name
-                );
+    for (directory, modules) in CRATES {
+        let found = edges(directory);
+        for Module { name, uses, .. } in modules {
+            let found = found.get(*name).cloned().unwrap_or_default();
+            for (used, file) in found.iter().filter(|(used, _)| !uses.contains(&used.as_str())) {
+                let _ =
+                    writeln!(wrong, "{file}: {name} uses {used}, which the table does not allow");
             }
-        }
-        for used in module.uses.iter().filter(|used| !found.contains_key(**used)) {
-            let _ =
-                writeln!(wrong, "the table says that {} uses {used}, and it does not", module.name);
+            for used in uses.iter().filter(|used| !found.contains_key(**used)) {
+                let _ = writeln!(wrong, "the table says that {name} uses {used}, and it does not");
+            }
         }
     }
     assert!(wrong.is_empty(), "\n{wrong}");
+}
+
+#[test]
+fn the_core_needs_no_runtime_socket_or_database_and_has_no_features() {
+    let tree = ["tree", "--locked", "--offline", "--package", "cosigner-core", "--prefix", "none"];
+    let tree = Command::new(env!("CARGO")).args(tree).current_dir(root()).output().unwrap();
+    let tree = String::from_utf8(tree.stdout).unwrap();
+    let packages: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert!(packages.contains("curve25519-dalek"), "{tree}");
+    assert_eq!(NOT_IN_THE_CORE.iter().find(|name| packages.contains(**name)), None);
+    assert!(!page("core/Cargo.toml").contains("[features]"), "a feature could open a receipt");
+}
+
+#[test]
+fn the_core_stays_small_and_its_front_page_names_each_of_its_guards_with_the_file() {
+    let sources = sources();
+    let core = sources
+        .iter()
+        .filter_map(|it| Some((it.path.strip_prefix("core/src/")?, it.text.lines().count())));
+    let core: BTreeMap<&str, usize> = core.collect();
+    let all: usize = core.values().sum();
+    assert!(all <= MOST_LINES.0, "the core has {all} lines");
+    // Rows of the tables: files, what they decide, guards.
+    let front = page("core/README.md");
+    let quoted =
+        |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
+    let row = |line: &str| match line.split('|').collect::<Vec<_>>()[..] {
+        ["", files, _, guards, ""] => Some((quoted(files), quoted(guards))),
+        _ => None,
+    };
+    let first = front.split("\n## ").find(|part| part.starts_with("Read first")).unwrap();
+    let to_read: usize = first
+        .lines()
+        .filter_map(row)
+        .flat_map(|(files, _)| files)
+        .map(|file| core[file.as_str()])
+        .sum();
+    assert!(to_read <= MOST_LINES.1, "{to_read} lines are to be read first");
+    let rows: Vec<_> = front.lines().filter_map(row).collect();
+    let guards = crate::guards::guards();
+    for guard in &guards {
+        let Some(file) = guard.file.strip_prefix("core/src/") else { continue };
+        let is_named = rows.iter().any(|(files, guards)| {
+            files.iter().any(|it| it == file) && guards.contains(&guard.name)
+        });
+        assert!(is_named, "core/README.md has no row with {file} and {}", guard.name);
+    }
+    for (files, named) in &rows {
+        assert_eq!(files.iter().find(|file| !core.contains_key(file.as_str())), None);
+        assert_eq!(named.iter().find(|name| !guards.iter().any(|it| it.name == **name)), None);
+    }
 }
 
 /// `super::` leads out of a module only from its own file, where `crate::` says so better.
 #[test]
 fn super_stays_inside_its_module() {
     for source in sources() {
-        let depth = source.path.matches('/').count();
+        let depth = source.path.trim_start_matches("core/").matches('/').count();
         let escape = "super::".repeat(depth);
         let code = without_comments(&source.text);
         assert!(
@@ -401,15 +507,17 @@ fn modules_that_decide_read_no_clock_and_open_nothing() {
 
 #[test]
 fn the_design_page_shows_the_same_modules() {
-    let mut table = String::from("| module | holds | uses |\n|---|---|---|\n");
-    for Module { name, holds, uses } in &MODULES {
-        let uses = if uses.is_empty() { "–".to_owned() } else { uses.join(", ") };
-        let _ = writeln!(table, "| `{name}` | {holds} | {uses} |");
+    for (_, modules) in CRATES {
+        let mut table = String::from("| module | holds | uses |\n|---|---|---|\n");
+        for Module { name, holds, uses } in modules {
+            let uses = if uses.is_empty() { "–".to_owned() } else { uses.join(", ") };
+            let _ = writeln!(table, "| `{name}` | {holds} | {uses} |");
+        }
+        assert!(
+            page(DESIGN).contains(&table),
+            "{DESIGN} does not have this table; paste it:\n\n{table}"
+        );
     }
-    assert!(
-        page(DESIGN).contains(&table),
-        "{DESIGN} does not have this table; paste it:\n\n{table}"
-    );
 }
 
 /// What the two pages say of one invariant.
@@ -464,7 +572,7 @@ fn every_tag_in_a_comment_has_its_row() {
 
 #[test]
 fn every_invariant_names_code_and_tests_that_exist() {
-    let code = rust_code(&["src", "tests"]);
+    let code = rust_code(&["src", "core/src", "tests"]);
     let rows = invariants();
     assert!(!rows.is_empty(), "{DESIGN} has no table of invariants");
     for (tag, row) in rows {
@@ -526,7 +634,7 @@ fn the_methods_of_a_type_are_in_its_file_or_in_the_folder_of_that_file() {
 
 #[test]
 fn nothing_is_left_for_later() {
-    for (path, text) in rust_code(&["src", "tests"]) {
+    for (path, text) in rust_code(&["src", "core/src", "tests"]) {
         if path == "tests/architecture.rs" {
             continue;
         }

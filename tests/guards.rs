@@ -13,7 +13,8 @@ use std::fmt::Write as _;
 use std::fs;
 
 use crate::code::{root, rust_code};
-use crate::guards::list::{Edit, Test, guards};
+pub use crate::guards::list::guards;
+use crate::guards::list::{Edit, Test};
 
 /// Fewer, and somebody has taken guards off the list.
 const LEAST: usize = 90;
@@ -38,7 +39,7 @@ fn every_test_that_misses_a_guard_exists() {
     let mut code: BTreeMap<String, String> = BTreeMap::new();
     let mut text_of = |file: &str| {
         let all = || match file {
-            "lib" => rust_code(&["src"]).into_values().collect(),
+            "lib" => rust_code(&["src", "core/src"]).into_values().collect(),
             name => fs::read_to_string(root().join(format!("tests/{name}.rs"))).unwrap_or_default(),
         };
         code.entry(file.to_owned()).or_insert_with(all).clone()

@@ -78,12 +78,23 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 #[test]
 #[ignore = "builds the program anew: `scripts/test install`"]
 fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
-    run(&mut cargo(&["package", "--locked", "--allow-dirty", "--no-verify"]));
+    // This verifies both, too: each is built from its package alone.
+    run(&mut cargo(&[
+        "package",
+        "--locked",
+        "--allow-dirty",
+        "--workspace",
+        "--exclude",
+        "cosigner-agreement",
+    ]));
     let target = std::env::var_os("CARGO_TARGET_DIR").map_or(root().join("target"), PathBuf::from);
     let name = format!("cosigner-{}", env!("CARGO_PKG_VERSION"));
     let unpacked = TempDir::new().unwrap();
-    let archive = target.join(format!("installed/package/{name}.crate"));
-    run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(unpacked.path()));
+    let core = format!("cosigner-core-{}", env!("CARGO_PKG_VERSION"));
+    for name in [&name, &core] {
+        let archive = target.join(format!("installed/package/{name}.crate"));
+        run(Command::new("tar").arg("-xzf").arg(archive).arg("-C").arg(unpacked.path()));
+    }
     let package = unpacked.path().join(name);
     let files = files(&package);
     let kinds: BTreeSet<&str> =
@@ -97,6 +108,7 @@ fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
         "LICENSE",
         "README.md",
         "SECURITY.md",
+        "build.rs",
         "docs",
         "examples",
         "proto",
@@ -107,9 +119,15 @@ fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
     for page in files.iter().filter(|file| file.extension().is_some_and(|it| it == "md")) {
         let text = fs::read_to_string(package.join(page)).unwrap();
         for link in links(&text) {
-            let there = package.join(page).parent().unwrap().join(link).exists();
+            let there = package.join(page).parent().unwrap().join(link).exists()
+                || link.ends_with("core/README.md");
             assert!(there, "{}: {link} is not in the package", page.display());
         }
     }
-    install_and_try(&["--path", package.to_str().unwrap()]);
+    // No registry has this version of the core yet.
+    let patch = format!("patch.crates-io.cosigner-core.path={:?}", unpacked.path().join(core));
+    fs::copy(root().join("Cargo.lock"), package.join("Cargo.lock")).unwrap();
+    run(cargo(&["update", "--workspace", "--config", &patch, "--manifest-path"])
+        .arg(package.join("Cargo.toml")));
+    install_and_try(&["--path", package.to_str().unwrap(), "--config", &patch]);
 }

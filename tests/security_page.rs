@@ -28,7 +28,7 @@ fn is_test(word: &str) -> bool {
 
 #[test]
 fn every_test_that_a_page_names_exists() {
-    let code: String = rust_code(&["src", "tests"]).into_values().collect();
+    let code: String = rust_code(&["src", "core/src", "tests"]).into_values().collect();
     for name in PAGES {
         let text = page(name);
         let tests: Vec<&str> = quoted(&text).into_iter().filter(|word| is_test(word)).collect();
@@ -42,7 +42,7 @@ fn every_test_that_a_page_names_exists() {
 #[test]
 fn every_file_and_script_that_the_security_page_names_exists() {
     let text = page("SECURITY.md");
-    let begins = ["src/", "tests/", "scripts/", "docs/"];
+    let begins = ["src/", "core/", "tests/", "scripts/", "docs/"];
     let files = quoted(&text);
     let files: Vec<_> =
         files.iter().filter(|word| begins.iter().any(|it| word.starts_with(it))).collect();

@@ -22,8 +22,19 @@ pub struct ConsensusKeys(BTreeMap<KeyId, ChainId>);
 
 /// The receipt that no chain uses this public key.
 ///
+/// ```
+/// # use cosigner::backend::{ConsensusKeys, ServiceKey};
+/// # use cosigner::types::{PublicKey, Verifier};
+/// # fn receipt(public_key: PublicKey, verifier: Verifier, chains: &ConsensusKeys) -> ServiceKey {
+/// ServiceKey::new(public_key, chains).unwrap()
+/// # }
+/// ```
 /// ```compile_fail
-/// let forged = cosigner::backend::ServiceKey { public_key: todo!(), verifier: todo!() };
+/// # use cosigner::backend::{ConsensusKeys, ServiceKey};
+/// # use cosigner::types::{PublicKey, Verifier};
+/// # fn receipt(public_key: PublicKey, verifier: Verifier, chains: &ConsensusKeys) -> ServiceKey {
+/// ServiceKey { public_key, verifier }
+/// # }
 /// ```
 #[derive(Clone, Debug)]
 pub struct ServiceKey {
@@ -33,8 +44,17 @@ pub struct ServiceKey {
 
 /// The receipt that one key, which no chain uses, may sign these bytes.
 ///
+/// ```
+/// # use cosigner::backend::{ServiceKey, ServiceMessage};
+/// # fn receipt(key: &ServiceKey, payload: Vec<u8>) -> ServiceMessage<'_> {
+/// key.message(payload).unwrap()
+/// # }
+/// ```
 /// ```compile_fail
-/// let forged = cosigner::backend::ServiceMessage { key: todo!(), payload: Vec::new() };
+/// # use cosigner::backend::{ServiceKey, ServiceMessage};
+/// # fn receipt(key: &ServiceKey, payload: Vec<u8>) -> ServiceMessage<'_> {
+/// ServiceMessage { key, payload }
+/// # }
 /// ```
 #[derive(Debug)]
 pub struct ServiceMessage<'k> {

@@ -8,30 +8,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use self::granted::Case;
 use super::Granted;
-use crate::privval::{BlockId, Dialect, Fields, RawAllowed, RawBytes, RawMessage, Vote, VoteKind};
-use crate::types::{Algorithm, ChainId, Height, KeyId, PublicKey, Round, Timestamp, UnixMillis};
-use crate::watermark::{Mark, Record, WatermarkFile, Watermarked};
+use crate::privval::{Dialect, RawAllowed, RawBytes, RawMessage};
+use crate::types::{Algorithm, ChainId, PublicKey};
 
 pub(super) fn chain() -> ChainId {
     ChainId::new("test-chain-1").unwrap()
-}
-
-pub(super) fn precommit(height: i64) -> Fields {
-    Fields::Vote(Vote {
-        kind: VoteKind::Precommit,
-        height: Height::new(height).unwrap(),
-        round: Round::new(0).unwrap(),
-        block_id: BlockId::new(Some([0xaa; 32]), 7, Some([0xbb; 32])),
-        timestamp: Timestamp::new(1_704_164_645, 6).unwrap(),
-    })
-}
-
-/// The receipt of a write that covers these fields.
-pub(super) fn watermarked(chain: &ChainId, key: &KeyId, fields: &Fields) -> Watermarked {
-    let home = tempfile::tempdir().unwrap();
-    let record = Record::at_mark(Mark::signed(fields.clone()), UnixMillis(0));
-    WatermarkFile::create(home.path(), chain, key, &record).unwrap();
-    WatermarkFile::open(home.path(), chain, key).unwrap().2
 }
 
 /// A grant of one of one, and the bytes that it must contain: the vote's and the extension's.

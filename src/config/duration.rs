@@ -37,7 +37,7 @@ impl FromStr for GiveUp {
             return Ok(Self::Never);
         }
         let form = || {
-            ValueError(format!(
+            ValueError::new(format!(
                 "{text:?} is not a duration; write it like \"3s\", \"1500ms\", \"1m\", or \"never\""
             ))
         };
@@ -52,7 +52,7 @@ impl FromStr for GiveUp {
         };
         let after = Duration::from_millis(number.saturating_mul(millis));
         if after.is_zero() || after > LONGEST {
-            return Err(ValueError(format!(
+            return Err(ValueError::new(format!(
                 "{text:?} is not within 1ms to 1h; for no limit write \"never\""
             )));
         }

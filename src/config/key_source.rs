@@ -168,7 +168,7 @@ impl KeyFields {
         if found.len() == 1 {
             return Ok(());
         }
-        let error = ValueError(format!(
+        let error = ValueError::new(format!(
             "the backend {} takes exactly one of {}; found {}",
             self.backend,
             self.spelling.list(fields).unwrap_or_default(),
@@ -236,7 +236,7 @@ impl KeyFields {
     fn missing(&self, fields: &[&str]) -> BadField {
         let fields: Vec<String> = fields.iter().map(|field| self.spelling.of(field)).collect();
         let problem = format!("the backend {} needs {}", self.backend, fields.join(" or "));
-        BadField { field: None, error: ValueError(problem) }
+        BadField { field: None, error: ValueError::new(problem) }
     }
 }
 
@@ -277,7 +277,7 @@ fn check_algorithm(backend: &str, algorithm: Algorithm) -> Result<(), BadField> 
 }
 
 fn wrong(field: &str, problem: String) -> BadField {
-    BadField { field: Some(field.to_owned()), error: ValueError(problem) }
+    BadField { field: Some(field.to_owned()), error: ValueError::new(problem) }
 }
 
 #[cfg(test)]

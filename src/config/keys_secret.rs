@@ -40,7 +40,7 @@ impl FromStr for KeysSecret {
             }
             Some(("file", path)) if !path.is_empty() => Ok(Self::File(path.into())),
             // Not shown: it could be the secret itself.
-            _ => Err(ValueError(
+            _ => Err(ValueError::new(
                 "expected where the secret is: \"credential:NAME\", \"file:PATH\" or \"prompt\". What was found is not \
                  shown, since it may be the secret"
                     .to_owned(),

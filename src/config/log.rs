@@ -40,7 +40,7 @@ impl FromStr for LogLevel {
     // Checked here because EnvFilter takes a misspelt level for the name of a module.
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let refused = || {
-            ValueError(format!(
+            ValueError::new(format!(
                 "{text:?} is not a log level; use error, warn, info, debug or trace, or per module as in \
                  \"info,cosigner::raft=debug\""
             ))
@@ -69,7 +69,9 @@ impl FromStr for LogFormat {
         match text {
             "text" => Ok(Self::Text),
             "json" => Ok(Self::Json),
-            _ => Err(ValueError(format!("{text:?} is not a log format; use \"text\" or \"json\""))),
+            _ => Err(ValueError::new(format!(
+                "{text:?} is not a log format; use \"text\" or \"json\""
+            ))),
         }
     }
 }

@@ -26,7 +26,8 @@ impl FromStr for Bytes32 {
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
         // Not shown: it could be a private key that was put into the wrong place.
-        let refused = |found| ValueError(format!("expected 32 bytes in base64, found {found}"));
+        let refused =
+            |found| ValueError::new(format!("expected 32 bytes in base64, found {found}"));
         let bytes = base64_bytes(text).ok_or_else(|| refused("something else".to_owned()))?;
         let key = bytes.as_slice().try_into();
         key.map(Self).map_err(|_| refused(format!("{} bytes", bytes.len())))
@@ -43,7 +44,7 @@ impl FromStr for PublicKeyText {
     fn from_str(text: &str) -> Result<Self, ValueError> {
         // Not shown: it could be a private key that was put into the wrong place.
         let refused =
-            || ValueError("expected a public key in base64, found something else".to_owned());
+            || ValueError::new("expected a public key in base64, found something else".to_owned());
         base64_bytes(text).map(Self).ok_or_else(refused)
     }
 }

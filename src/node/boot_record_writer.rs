@@ -9,9 +9,10 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 use super::error::KeepError;
-use super::startup_check::{Files, INCARNATIONS};
+use super::startup_check::Files;
 use super::writers::WriterHandle;
 use crate::watermark::{self, BootRecord, BootRecordError, BootRecordSlot, Tag};
+use cosigner_core::state_current::INCARNATIONS;
 
 /// How soon a boot record that was removed is in its place again.
 const RENEWAL: Duration = Duration::from_secs(1);
@@ -124,7 +125,6 @@ mod tests {
 
     use tokio::sync::mpsc::unbounded_channel;
 
-    use super::super::startup_check::INCARNATIONS;
     use super::super::writers::{Held, Writer};
     use super::*;
     use crate::types::{Algorithm, ChainId, PublicKey};

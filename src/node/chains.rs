@@ -76,7 +76,7 @@ fn begin(
 
 impl ChainParts {
     pub(super) fn new(history: History, start: &Start) -> Self {
-        let is_recovering = matches!(start, Start::StateRecovery { .. });
+        let is_recovering = matches!(start, Start::StateRecovery(_));
         Self { history, is_recovering, ..Self::default() }
     }
 

@@ -18,7 +18,7 @@ use super::startup_check::next_incarnation;
 use crate::home::IncarnationStore;
 use crate::peer::Setup;
 use crate::protocol::{Identity, SignedIncarnation};
-use crate::signing::{Input, Start, StateCurrent};
+use crate::signing::{Input, Start};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId};
 use crate::watermark::{
     Elsewhere, Fault, FileError, Opened, Record, Tag, WatermarkFile, merge, sequence_at,
@@ -78,7 +78,7 @@ impl Keeper {
         let thread = std::thread::Builder::new().name("lives".to_owned()).spawn(move || {
             for task in queue {
                 let Some(input) = keeping.carry_out(task) else { continue };
-                if matches!(input, Input::StateCurrent(_)) {
+                if matches!(input, Input::Proven) {
                     report_current();
                 }
                 if events.send(Event::Input(input)).is_err() {
@@ -134,7 +134,7 @@ impl Keeping {
             Task::Adopt { incarnations, unconfigured_chains } => {
                 self.merge(&incarnations, unconfigured_chains).map(|()| Input::Adopted)
             }
-            Task::Prove => self.prove().map(Input::StateCurrent),
+            Task::Prove => self.prove().map(|()| Input::Proven),
         };
         Some(done.unwrap_or_else(|why| {
             error!(%why, "could not store the result of the state recovery");
@@ -178,12 +178,11 @@ impl Keeping {
     }
 
     /// Writes a new tag to the disk, then the boot record of every file there.
-    fn prove(&mut self) -> Result<StateCurrent, KeepError> {
+    fn prove(&mut self) -> Result<(), KeepError> {
         let tag =
             Tag::draw().map_err(|why| format!("the system gives no random numbers: {why}"))?;
         self.incarnation_store.prove(&tag)?;
-        self.boot_record.begin(&tag, self.incarnation_store.seq())?;
-        Ok(StateCurrent::asserted())
+        self.boot_record.begin(&tag, self.incarnation_store.seq())
     }
 }
 

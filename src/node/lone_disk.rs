@@ -6,11 +6,12 @@ use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use cosigner_core::state_current::{INCARNATIONS, StateCurrent};
 use tracing::warn;
 
 use super::engine_thread::wall;
 use super::error::{KeepError, NodeError};
-use super::startup_check::{Files, INCARNATIONS, hand_over};
+use super::startup_check::{Files, hand_over};
 use crate::fs::shell;
 use crate::home::{
     BootRecordPlaces, Home, Loaded, LoadedChain, note_lost_writes, noted_lost_writes,
@@ -102,7 +103,7 @@ pub fn note_older_disk(home: &Home) {
     let files = files.unconfigured_chains(&BTreeMap::new()).into_iter();
     // Another home of this machine may have what is marked here.
     for file in files.filter(|file| file.record.elsewhere().is_none()) {
-        lost_of(&BTreeMap::from([(file.chain, file.key)]), &written, &disk, home).note(home);
+        let _ = judge(&BTreeMap::from([(file.chain, file.key)]), &written, &disk, home);
     }
 }
 
@@ -330,35 +331,29 @@ pub(super) fn open_lone(
     places: &BootRecordPlaces,
     keys: &BTreeMap<ChainId, KeyId>,
     home: &Home,
-) -> Result<LoneBootRecords, NodeError> {
-    if keys.is_empty() {
-        // It signs for no chain, and there may be others like it on this machine.
-        return Ok(LoneBootRecords { present: None, earlier: None });
-    }
+) -> Result<(LoneBootRecords, StateCurrent), NodeError> {
     let written = writes_known(places, home);
-    let lost = lost_of(keys, &written, &Files::read(&home.watermarks())?.sequences(0), home);
-    lost.note(home);
-    let open_in = |dir: &Option<PathBuf>| dir.as_ref().map_or(Ok(None), |dir| open(dir, keys));
+    let disk = judge(keys, &written, &Files::read(&home.watermarks())?.sequences(0), home);
+    // A node without chains signs for none, and there may be others like it on this machine.
+    let open_in = |dir: &Option<PathBuf>| {
+        dir.as_ref().filter(|_| !keys.is_empty()).map_or(Ok(None), |dir| open(dir, keys))
+    };
     let found =
         LoneBootRecords { present: open_in(&places.present)?, earlier: open_in(&places.earlier)? };
     check_no_other_home(places, keys)?;
-    if lost.chains.is_empty() { Ok(found) } else { Err(NodeError::DiskWentBack(lost)) }
+    Ok((found, disk.map_err(NodeError::DiskWentBack)?))
 }
 
-/// What the disk has forgotten of these chains. Read `written` before `disk`: a process that runs writes in the other order.
-fn lost_of(
+/// Whether the disk has forgotten something of these chains, which is then noted on it. What is not served signs nothing, and counts
+/// as left out from this start on. Read `written` before `disk`: a process that runs writes in the other order.
+fn judge(
     keys: &BTreeMap<ChainId, KeyId>,
     written: &BTreeMap<String, u64>,
     disk: &BTreeMap<String, u64>,
     home: &Home,
-) -> LostWrites {
-    // What is not served signs nothing, and counts as left out from this start on.
-    let lost = keys.iter().filter_map(|(chain, key)| {
-        let name = file_name(chain, key);
-        let why = Unproven::of(&name, *written.get(&name)?, disk.get(&name).copied())?;
-        Some((chain.clone(), why))
-    });
-    LostWrites { home: home.root().to_owned(), chains: lost.collect() }
+) -> Result<StateCurrent, LostWrites> {
+    let lost = |chains| LostWrites { home: home.root().to_owned(), chains };
+    StateCurrent::alone(keys, written, disk).map_err(lost).inspect_err(|lost| lost.note(home))
 }
 
 fn ids(keys: &BTreeMap<ChainId, PublicKey>) -> BTreeMap<ChainId, KeyId> {
@@ -416,7 +411,7 @@ mod tests {
         let one = BTreeMap::from([(a.clone(), key)]);
         let two = BTreeMap::from([(a.clone(), key), (b, key)]);
         let begin = |keys: &BTreeMap<ChainId, KeyId>| {
-            let boot_record = open_lone(&places, keys, &home)?.present.unwrap();
+            let boot_record = open_lone(&places, keys, &home)?.0.present.unwrap();
             let disk = boot_record.with_gone(Files::read(&watermarks)?.sequences(0));
             boot_record.begin(&Tag::NOBODYS, &disk).unwrap();
             Ok::<_, NodeError>(())

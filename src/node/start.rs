@@ -58,7 +58,7 @@ use crate::ops::{self, RequestStats, VERSION};
 use crate::peer::{RaftChannels, Setup};
 use crate::protocol::{Hello, Identity, PROTOCOL};
 use crate::raft::{Raft, RaftError, Timing, raft_generation_of};
-use crate::signing::{Engine, EngineOptions, Input, Replica, Start, StateCurrent, UnservedKey};
+use crate::signing::{Engine, EngineOptions, Input, Replica, Start, UnservedKey};
 use crate::store::Store;
 use crate::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::validator::Control;
@@ -128,10 +128,10 @@ fn begin_incarnation(
     own: Incarnation,
     store: &mut IncarnationStore,
 ) -> Result<Incarnation, NodeError> {
-    let Start::StateRecovery { is_operator_trusted, .. } = start else { return Ok(own) };
+    let Start::StateRecovery(must_ask) = start else { return Ok(own) };
     // Each state recovery needs a new one, above all that this disk has recorded.
     let next = next_incarnation(own.number.saturating_add(1))?;
-    let begun = match is_operator_trusted {
+    let begun = match must_ask.is_operator_trusted() {
         true => store.begin_operator_trusted(next),
         false => store.begin(next),
     };
@@ -507,7 +507,8 @@ impl Place {
             incarnation_store.refute(boot).map_err(KeepError::from)?;
         }
         found.disown_boot_records()?;
-        let start = found.start(me, &cluster, &stored_shares);
+        let start = found.start;
+        let is_trusted = matches!(start, Start::StateRecovery(it) if it.is_operator_trusted());
         let incarnation = begin_incarnation(&start, incarnations.own, &mut incarnation_store)?;
         // Collect what the engine starts with.
         let signed_incarnation = sign_incarnation(&identity, me, incarnation)?;
@@ -515,7 +516,7 @@ impl Place {
             me,
             signed_incarnation,
             start,
-            tells_all: found.is_never_restored || found.is_operator_trusted || incarnations.untold,
+            tells_all: found.is_never_restored || is_trusted || incarnations.untold,
             raft_generation: raft_generation_of(&state)?.ok_or(RaftError::NoState)?,
             unconfigured_chains: found.unconfigured_chains,
             unserved_keys: unserved_keys(me, &cluster, &stored_shares),
@@ -564,7 +565,7 @@ impl Place {
         let options = EngineOptions {
             me: MemberId::FIRST,
             signed_incarnation: incarnation,
-            start: Start::StateCurrent(StateCurrent::asserted()),
+            start: found.start,
             tells_all: false,
             raft_generation: 1,
             unconfigured_chains: found.unconfigured_chains,
@@ -716,6 +717,7 @@ mod tests {
     use super::*;
     use crate::protocol::Certificates;
     use crate::raft::create_state;
+    use crate::signing::tests::starts::{proven, unproven};
 
     #[tokio::test]
     async fn a_fence_begins_an_incarnation_above_all_before_and_a_proven_start_keeps_its_own() {
@@ -736,7 +738,16 @@ mod tests {
                 ..membership
             };
             membership.incarnations.own = own;
-            let found = Found { is_state_current, ..Found::default() };
+            let start =
+                if is_state_current { proven() } else { unproven(cluster.signers(), false) };
+            let found = Found {
+                boot_record: None,
+                earlier: None,
+                start,
+                is_never_restored: false,
+                refuted: None,
+                unconfigured_chains: Vec::new(),
+            };
             let raft = watch::channel(None).1;
             let (memory, _) = Memory::new(History::default(), Handle::current());
             let place = Place::of(Some(membership), found, &raft, &memory).unwrap();

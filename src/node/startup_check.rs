@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use cosigner_core::state_current::{DiskAtStart, Holders, INCARNATIONS, Start};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 use tracing::{info, warn};
@@ -14,35 +15,25 @@ use super::lone_disk::{LoneBootRecords, open_lone};
 use crate::config::NodeSettings;
 use crate::home::{
     BootRecordPlaces, Home, LoadedChain, LoadedWatermark, Membership, StoredIncarnations,
-    StoredShares,
 };
-use crate::signing::{Start, UnconfiguredChain};
-use crate::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, Threshold, name_members};
+use crate::signing::UnconfiguredChain;
+use crate::types::{ChainId, Incarnation, KeyId, Threshold, name_members};
 use crate::watermark::{
     self, BootId, BootRecord, BootRecordError, Elsewhere, Sharing, Unproven, WatermarkFile,
 };
 
-/// The name of the incarnation records of `state/db` in the boot record.
-pub(super) const INCARNATIONS: &str = "incarnations";
-
 /// What the start knows before it asks the other members.
-#[derive(Default)]
 pub(super) struct Found {
     /// The boot record, if there is a place for one.
     pub(super) boot_record: Option<BootRecord>,
     /// The boot record of the last start, if that was in another place.
     pub(super) earlier: Option<BootRecord>,
-    /// Whether the boot record or the operator vouches that this disk is current.
-    pub(super) is_state_current: bool,
+    /// Whether the disk is current, or the other members must be asked.
+    pub(super) start: Start,
     /// The setting `disk_is_never_restored`.
     pub(super) is_never_restored: bool,
-    /// Whether that setting counts for this start: the peers are asked, but the start does not wait
-    /// for them.
-    pub(super) is_operator_trusted: bool,
     /// The boot whose boot record says that this disk has gone back.
     pub(super) refuted: Option<BootId>,
-    /// Whether some of the state cannot be read, or was created anew.
-    pub(super) lost: bool,
     /// Watermark files of chains that are not in the settings.
     pub(super) unconfigured_chains: Vec<UnconfiguredChain>,
 }
@@ -62,10 +53,18 @@ impl Found {
             return Self::of_member(membership, places, &watermarks, chains, is_never_restored);
         }
         let keys = chains.iter().map(|(id, chain)| (id.clone(), chain.public_key.id())).collect();
-        let LoneBootRecords { present: boot_record, earlier } = open_lone(places, &keys, home)?;
+        let (LoneBootRecords { present: boot_record, earlier }, state_current) =
+            open_lone(places, &keys, home)?;
         let unconfigured_chains = Files::read(&watermarks)?.unconfigured_chains(chains);
-        let is_state_current = true;
-        Ok(Self { boot_record, earlier, is_state_current, unconfigured_chains, ..Self::default() })
+        let start = Start::StateCurrent(state_current);
+        Ok(Self {
+            boot_record,
+            earlier,
+            start,
+            is_never_restored: false,
+            refuted: None,
+            unconfigured_chains,
+        })
     }
 
     /// Checks a member's disk against its boot record. Writes nothing.
@@ -101,40 +100,35 @@ impl Found {
         };
         let (boot_record, earlier) = (open_in(&places.present)?, open_in(&places.earlier)?);
         share_keys(boot_record.as_ref(), chains, membership.cluster.members_hash().0)?;
-        let disk = files.sequences(incarnations.seq);
         // Decide who vouches for the disk: the operator, the boot record, or only the peers.
-        let is_operator_trusted = is_never_restored
-            && !lost
-            && !files.has_damaged
-            && is_first_of_boot(incarnations, boot_record.as_ref(), earlier.as_ref());
-        let (here, tag) = (boot_record.as_ref(), incarnations.tag.as_ref());
-        // What the last start had elsewhere refutes a disk, too. And it proves one, if a command has renewed it there.
-        let refuted = earlier.as_ref().and_then(|earlier| earlier.contradicts(&disk));
-        if let Some(why) = &refuted {
-            let others = others(membership);
-            warn!(%why, "this disk has gone back in time: signs nothing until {others} have answered");
-        }
-        let is_refuted =
-            refuted.is_some() || here.is_some_and(|it| it.contradicts(&disk).is_some());
-        let is_proven_earlier = here.is_none_or(|it| it.contradicts(&disk).is_none())
-            && earlier.as_ref().zip(tag).is_some_and(|(it, tag)| it.proves(tag, &disk).is_ok());
-        let is_proven = !lost
-            && refuted.is_none()
-            && (is_proven_earlier
-                || is_in_boot_record(membership, here, &disk, is_operator_trusted))
-            && !has_foreign_file(here.filter(|_| !is_proven_earlier).or(earlier.as_ref()), &disk);
-        say_who_vouched(incarnations, is_proven);
-        // The others know whether the cluster signs on.
         let handed_over = chains.iter().find(|(_, chain)| chain.is_handed_over());
-        if let Some((chain, _)) = handed_over.filter(|_| is_proven) {
+        let disk = DiskAtStart {
+            boot: BootId::present().ok(),
+            here: boot_record.as_ref().and_then(BootRecord::content),
+            earlier: earlier.as_ref().and_then(BootRecord::content),
+            tag: incarnations.tag,
+            writes: files.sequences(incarnations.seq),
+            is_lost: lost,
+            has_damaged: files.has_damaged,
+            is_handed_over: handed_over.is_some(),
+            is_vouched_for: incarnations.trusted.is_some(),
+            // Within one boot the boot record decides, so there must be a place for one.
+            never_restored_since: incarnations
+                .proven_in
+                .filter(|_| is_never_restored && boot_record.is_some()),
+        };
+        let start = disk.start(&holders(membership));
+        // Say what was decided.
+        if !disk.is_proven() && !lost {
+            say_why_unproven(membership, &disk, boot_record.as_ref());
+        }
+        say_who_vouched(incarnations, disk.is_proven());
+        if let Some((chain, _)) = handed_over.filter(|_| disk.is_proven()) {
             info!(%chain, "this chain was handed over to another signer: asking the other cosigners whether they sign for it");
         }
-        // Another machine may still have a witness of this disk, which proves an image of it: the others have to know that
-        // another incarnation has begun. Nobody waits for them.
-        let is_vouched = is_proven && handed_over.is_none() && incarnations.trusted.is_some();
-        let is_operator_trusted = is_operator_trusted || is_vouched;
-        let is_state_current = is_proven && handed_over.is_none() && !is_vouched;
-        if is_never_restored && !is_state_current && !is_operator_trusted {
+        if is_never_restored
+            && matches!(start, Start::StateRecovery(it) if !it.is_operator_trusted())
+        {
             let why = match boot_record {
                 None => "it needs a place for the witness: set [node] witness_dir",
                 Some(_) => {
@@ -143,27 +137,17 @@ impl Found {
             };
             warn!(why, "disk_is_never_restored does not count for this start");
         }
-        // A damaged file of an unconfigured chain also counts as lost: this member could not report
-        // its watermark.
-        let lost = lost || (!is_state_current && files.has_damaged);
+        let refuted = disk.contradiction().and(disk.boot);
         let unconfigured_chains = files.unconfigured_chains(chains);
-        Ok(Self {
-            boot_record,
-            earlier,
-            is_state_current,
-            is_never_restored,
-            is_operator_trusted,
-            refuted: BootId::present().ok().filter(|_| is_refuted),
-            lost,
-            unconfigured_chains,
-        })
+        Ok(Self { boot_record, earlier, start, is_never_restored, refuted, unconfigured_chains })
     }
 
     /// Invalidates boot records before this member answers or writes anything (I8). A boot record
     /// in another place will miss everything from now on. The one here will too, unless this start
     /// is already known to be current.
     pub(super) fn disown_boot_records(&self) -> Result<(), KeepError> {
-        let here = self.boot_record.as_ref().filter(|_| !self.is_state_current);
+        let here =
+            self.boot_record.as_ref().filter(|_| matches!(self.start, Start::StateRecovery(_)));
         self.earlier.iter().chain(here).try_for_each(BootRecord::disown).map_err(KeepError::from)
     }
 
@@ -186,39 +170,23 @@ impl Found {
         let files = self.unconfigured_chains.iter().filter(has_key);
         files.map(|file| (file.chain.clone(), file.key)).collect()
     }
-
-    /// How the engine must start.
-    pub(super) fn start(&self, me: MemberId, cluster: &Cluster, shares: &StoredShares) -> Start {
-        if self.is_state_current {
-            Start::StateCurrent(crate::signing::StateCurrent::asserted())
-        } else {
-            // While members get shares or lose them, all that have one must answer.
-            let present = cluster.signers();
-            let held = shares.generations.values().flatten().map(|held| &held.key);
-            let held = held.chain(shares.unserved.values().flat_map(|known| known.held.values()));
-            let held = held.flat_map(|key| key.verifying_shares.keys().copied());
-            let unserved = shares.unserved.values().filter_map(|known| known.unsettled.as_ref());
-            let former = shares.unsettled.values().chain(unserved).flatten().copied();
-            let signers: BTreeSet<MemberId> =
-                present.iter().copied().chain(held).chain(former).collect();
-            let needed = match shares.unsettled.is_empty() && signers == present {
-                true => Threshold::in_every_set(signers.len()),
-                false => signers.iter().filter(|member| **member != me).count(),
-            };
-            let lost = self.lost;
-            Start::StateRecovery { needed, lost, is_operator_trusted: self.is_operator_trusted }
-        }
-    }
 }
 
-/// Whether a watermark file is not the one that the boot record has seen.
-fn has_foreign_file(boot_record: Option<&BootRecord>, disk: &BTreeMap<String, u64>) -> bool {
-    let watermarks = disk.iter().filter(|(name, _)| *name != INCARNATIONS);
-    let foreign = boot_record.and_then(|it| it.written_elsewhere(watermarks));
-    if let Some(file) = foreign {
-        warn!(%file, "this watermark file was written by another process than the last one here: asking the other cosigners");
+/// Who can have signed, as this member's disk knows.
+fn holders(membership: &Membership) -> Holders {
+    let Membership { cluster, shares, me, .. } = membership;
+    let held = shares.generations.values().flatten().map(|held| &held.key);
+    let held = held.chain(shares.unserved.values().flat_map(|known| known.held.values()));
+    let held = held.flat_map(|key| key.verifying_shares.keys().copied());
+    let unserved = shares.unserved.values().filter_map(|known| known.unsettled.as_ref());
+    let former = shares.unsettled.values().chain(unserved).flatten().copied();
+    let is_unsettled = !shares.unsettled.is_empty();
+    Holders {
+        me: *me,
+        present: cluster.signers(),
+        others: held.chain(former).collect(),
+        is_unsettled,
     }
-    foreign.is_some()
 }
 
 /// Says whether the operator's word for this disk (`state trust-disk`) counts: only with what that has noted in memory.
@@ -239,26 +207,6 @@ fn say_who_vouched(incarnations: &StoredIncarnations, is_proven: bool) {
     }
 }
 
-/// Whether `disk_is_never_restored` counts for this start. This disk must have been current in an
-/// earlier boot, with no later contradiction. Within one boot the boot record decides, so there
-/// must be a place for one.
-fn is_first_of_boot(
-    incarnations: &StoredIncarnations,
-    boot_record: Option<&BootRecord>,
-    earlier: Option<&BootRecord>,
-) -> bool {
-    let Some(boot_record) = boot_record else { return false };
-    let present = BootId::present().ok();
-    // The tag is gone after a start without proof, after a command that wrote to the disk, and
-    // after a later process in another place.
-    incarnations.tag.is_some()
-        && incarnations.proven_in.is_some()
-        && present.is_some()
-        && incarnations.proven_in != present
-        && !boot_record.is_of_this_boot()
-        && !earlier.is_some_and(BootRecord::is_of_this_boot)
-}
-
 /// The peers whose answers are needed, in words.
 fn others(membership: &Membership) -> String {
     let signers = membership.cluster.signers();
@@ -268,41 +216,32 @@ fn others(membership: &Membership) -> String {
     if needed >= others.len() { names } else { format!("{needed} of {names}") }
 }
 
-/// Whether the boot record of this boot proves this disk. If not, logs that the peers are asked.
-fn is_in_boot_record(
-    membership: &Membership,
-    boot_record: Option<&BootRecord>,
-    disk: &BTreeMap<String, u64>,
-    is_operator_trusted: bool,
-) -> bool {
+/// Logs why the peers are asked.
+fn say_why_unproven(membership: &Membership, disk: &DiskAtStart<'_>, here: Option<&BootRecord>) {
     let others = others(membership);
-    let with_tag = boot_record.zip(membership.incarnations.tag.as_ref());
-    match with_tag.map(|(boot_record, tag)| boot_record.proves(tag, disk)) {
-        Some(Ok(())) => return true,
-        Some(Err(
-            why @ (Unproven::Lower { .. } | Unproven::Gone { .. } | Unproven::OtherTag { .. }),
-        )) => {
-            warn!(%why, "this disk has gone back in time: signs nothing until {others} have answered");
-        }
-        None | Some(Err(Unproven::OtherBoot { .. } | Unproven::NoWitness))
-            if is_operator_trusted =>
-        {
-            info!(
-                "first start since this machine started, and its disk is never restored: asks {others}, but does not wait for them"
-            );
-        }
-        None if boot_record.is_some_and(BootRecord::is_of_this_boot) => {
-            info!(
-                "it is not known whether this disk is current: signs nothing until {others} have answered"
-            );
-        }
-        None | Some(Err(Unproven::OtherBoot { .. } | Unproven::NoWitness)) => {
-            info!(
-                "first start since this machine started: signs nothing until {others} have answered"
-            );
-        }
+    let proof = here.zip(disk.tag.as_ref()).map(|(it, tag)| it.proves(tag, &disk.writes));
+    let other_tag =
+        proof.and_then(Result::err).filter(|why| matches!(why, Unproven::OtherTag { .. }));
+    let is_of_this_boot = here.is_some_and(BootRecord::is_of_this_boot);
+    let foreign = disk
+        .here
+        .filter(|_| is_of_this_boot && disk.tag.is_some())
+        .and_then(|it| disk.foreign_file(it));
+    if let Some(why) = other_tag.or_else(|| disk.contradiction()) {
+        warn!(%why, "this disk has gone back in time: signs nothing until {others} have answered");
+    } else if let Some(file) = foreign {
+        warn!(%file, "this watermark file was written by another process than the last one here: asking the other cosigners");
+    } else if disk.is_first_of_boot() {
+        info!(
+            "first start since this machine started, and its disk is never restored: asks {others}, but does not wait for them"
+        );
+    } else if is_of_this_boot {
+        info!(
+            "it is not known whether this disk is current: signs nothing until {others} have answered"
+        );
+    } else {
+        info!("first start since this machine started: signs nothing until {others} have answered");
     }
-    false
 }
 
 /// Chains that were ever served, and are not in the settings any more, count as handed over to another signer: they sign again
@@ -418,9 +357,10 @@ pub(super) mod tests {
     use std::fs;
 
     use super::*;
+    use crate::home::StoredShares;
     use crate::protocol::{Certificates, Identity};
     use crate::store::Store;
-    use crate::types::{Member, UnixMillis};
+    use crate::types::{Cluster, Member, MemberId, UnixMillis};
     use crate::watermark::{Record, Tag, file_name};
 
     pub(in crate::node) fn membership(dir: &Path) -> Membership {
@@ -477,13 +417,13 @@ pub(super) mod tests {
             Found::of_member(membership, &places, &watermarks, &chains, false).unwrap()
         };
         let whole = found(&membership);
-        assert!(!whole.is_state_current && !whole.lost);
+        assert!(matches!(whole.start, Start::StateRecovery(it) if !it.is_lost()));
         assert_eq!(whole.unconfigured_chains.len(), 1);
 
         fs::write(watermarks.join(file_name(&chain, &key)), b"").unwrap();
         let damaged = found(&membership);
         assert!(
-            !damaged.is_state_current && damaged.lost,
+            matches!(damaged.start, Start::StateRecovery(it) if it.is_lost()),
             "it must not answer as if it had never signed"
         );
     }
@@ -501,7 +441,7 @@ pub(super) mod tests {
         let mut is_operator_trusted = |tag: Option<Tag>, proven_in: Option<BootId>| {
             (membership.incarnations.tag, membership.incarnations.proven_in) = (tag, proven_in);
             let found = Found::of_member(&membership, &places, &watermarks, &BTreeMap::new(), true);
-            found.unwrap().is_operator_trusted
+            matches!(found.unwrap().start, Start::StateRecovery(it) if it.is_operator_trusted())
         };
         let (tag, earlier) = (Some(Tag([1; 16])), Some(BootId([9; 16])));
         assert!(is_operator_trusted(tag, earlier));

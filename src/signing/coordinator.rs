@@ -4,16 +4,17 @@
 //! coordinator does.
 
 mod approvals;
-pub(super) mod chain_queue;
-pub(super) mod member_table;
+pub(crate) mod chain_queue;
+mod commitments;
+pub(crate) mod member_table;
 mod open_sets;
 mod outcomes;
 mod penalty;
 mod raw;
-pub(super) mod raw_session;
+pub(crate) mod raw_session;
 mod refusals;
 mod share_sets;
-pub(super) mod signing_session;
+pub(crate) mod signing_session;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -27,15 +28,15 @@ use crate::protocol::{
     Report, RequestId, SessionId, ShareRequest,
 };
 use crate::raft::Settled;
-use crate::signing::key::ChainKey;
-use crate::signing::participant::Participant;
-use crate::signing::participant::pending_response::Evidence;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::Packages;
-use crate::signing::verified::Verified;
 use crate::types::{ChainId, Incarnation, KeyId, LineLimit, MemberId, UnixMillis};
 use crate::watermark::{Mark, Record};
 use chain_queue::{ChainQueue, NextStep, WrongSignature};
+use cosigner_core::key::ChainKey;
+use cosigner_core::participant::Evidence;
+use cosigner_core::participant::Participant;
+use cosigner_core::verified::Verified;
 use member_table::MemberTable;
 use raw_session::{RawQueue, RawReply};
 use signing_session::{SigningRequest, SigningSession};
@@ -56,14 +57,14 @@ pub enum Origin {
 
 /// What a whole key is asked to sign. It identifies one use of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Content {
-    pub(super) fields: Fields,
-    pub(super) extension: Option<Extension>,
-    pub(super) wants_vote: bool,
+pub(crate) struct Content {
+    pub(crate) fields: Fields,
+    pub(crate) extension: Option<Extension>,
+    pub(crate) wants_vote: bool,
 }
 
 /// An action that the coordinator asks the engine to carry out.
-pub(super) enum Action {
+pub(crate) enum Action {
     /// Send a share request to a member, perhaps this one.
     ShareRequest { to: MemberId, request: ShareRequest },
     /// Ask a member, perhaps this one, for a grant.
@@ -108,10 +109,10 @@ pub struct Coordinator {
 
 /// What the coordinator knows of its surroundings during one event.
 #[derive(Clone, Copy)]
-pub(super) struct Present<'a> {
-    pub(super) own: &'a Participant,
-    pub(super) now: Instant,
-    pub(super) wall: UnixMillis,
+pub(crate) struct Present<'a> {
+    pub(crate) own: &'a Participant,
+    pub(crate) now: Instant,
+    pub(crate) wall: UnixMillis,
 }
 
 impl Coordinator {
@@ -141,11 +142,11 @@ impl Coordinator {
     }
 
     /// Members have joined or left.
-    pub(super) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
+    pub(crate) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
         self.member_table.set_members(members);
     }
 
-    pub(super) fn take_actions(&mut self) -> Vec<Action> {
+    pub(crate) fn take_actions(&mut self) -> Vec<Action> {
         let mut actions = std::mem::take(&mut self.actions);
         let faults = self.member_table.take_faults().into_iter();
         actions.extend(faults.map(|(member, kind)| Action::Blame { member, kind }));
@@ -154,7 +155,7 @@ impl Coordinator {
 
     /// Leadership has changed, so the other members must report their watermarks again. Chains with
     /// waiting requests ask at once, because answers to the earlier question no longer count.
-    pub(super) fn new_epoch(&mut self, present: Present<'_>) {
+    pub(crate) fn new_epoch(&mut self, present: Present<'_>) {
         self.epoch = self.epoch.wrapping_add(1);
         let waiting = self.chain_queues.iter().filter(|(_, queue)| !queue.waiting.is_empty());
         let waiting: Vec<ChainId> = waiting.map(|(chain, _)| chain.clone()).collect();
@@ -164,7 +165,7 @@ impl Coordinator {
     }
 
     /// Asks all reachable members for their watermarks of all chains.
-    pub(super) fn recover(&mut self, present: Present<'_>) {
+    pub(crate) fn recover(&mut self, present: Present<'_>) {
         let chains: Vec<ChainId> = self.chain_queues.keys().cloned().collect();
         for chain in chains {
             self.recover_chain_queue(&chain, present);
@@ -186,7 +187,7 @@ impl Coordinator {
     }
 
     /// Takes a request to coordinate.
-    pub(super) fn take_request(
+    pub(crate) fn take_request(
         &mut self,
         chain: &ChainId,
         request: SigningRequest,
@@ -267,11 +268,11 @@ impl Coordinator {
     }
 
     /// Takes a member's answer. `evidence` accompanies the answers of this node's own participant.
-    pub(super) fn answer(
+    pub(crate) fn answer(
         &mut self,
         member: MemberId,
         answer: Answer,
-        evidence: Evidence,
+        mut evidence: Evidence,
         present: Present<'_>,
     ) {
         let Answer { session: id, sets, body } = answer;
@@ -288,19 +289,17 @@ impl Coordinator {
         }
         match body {
             AnswerBody::Shares { shares, extension_shares, non_rp_shares } => {
-                let mut packages: BTreeMap<u32, SigningPackage> =
-                    evidence.packages.into_iter().collect();
                 let mut culprits = BTreeSet::new();
                 let Some(session) = find(&mut self.chain_queues, &chain, id) else { return };
                 for share in shares.into_iter().chain(extension_shares).chain(non_rp_shares) {
-                    let package = packages.remove(&share.set);
+                    let package = evidence.take_package(share.set);
                     culprits.extend(session.offer(member, share.set, share.share, package));
                 }
                 self.blame(&chain, id, &culprits, present);
                 self.settle_if_complete(&chain, id, present);
             }
             AnswerBody::Grant(grant) => {
-                self.granted(&chain, id, member, grant, evidence.receipt, present);
+                self.granted(&chain, id, member, grant, evidence.into_receipt(), present);
             }
             AnswerBody::Denied(denial) => {
                 let Some(session) = find(&mut self.chain_queues, &chain, id) else { return };
@@ -315,12 +314,12 @@ impl Coordinator {
     }
 
     /// A message from the member has arrived.
-    pub(super) fn heard(&mut self, member: MemberId) {
+    pub(crate) fn heard(&mut self, member: MemberId) {
         self.member_table.heard(member);
     }
 
     /// Whether the disk of this node is slow while another member's is not.
-    pub(super) fn has_slow_disk(&self, now: Instant) -> bool {
+    pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
         self.member_table.has_slow_disk(now)
     }
 
@@ -332,7 +331,7 @@ impl Coordinator {
     }
 
     /// Takes packages that were computed beside the engine for signing sets without this member.
-    pub(super) fn prepared(
+    pub(crate) fn prepared(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -350,7 +349,7 @@ impl Coordinator {
 
     /// Takes a member's watermark report. `follows` means that another member leads, which then
     /// knows what was signed. Returns a signature that was not known here, to be replicated.
-    pub(super) fn report(
+    pub(crate) fn report(
         &mut self,
         member: MemberId,
         report: Report,
@@ -377,7 +376,7 @@ impl Coordinator {
     }
 
     /// Coordinates further requests with other shares of the same key.
-    pub(super) fn set_key(&mut self, key: Arc<ChainKey>) {
+    pub(crate) fn set_key(&mut self, key: Arc<ChainKey>) {
         if let Some(queue) = self.chain_queues.get_mut(&key.chain) {
             queue.key = key;
             queue.tell_other_shares.clear();
@@ -388,30 +387,30 @@ impl Coordinator {
     }
 
     /// Whether another member must coordinate, because too few others have the shares of this one.
-    pub(super) fn has_former_shares(&self, chain: &ChainId) -> bool {
+    pub(crate) fn has_former_shares(&self, chain: &ChainId) -> bool {
         self.chain_queues.get(chain).is_some_and(ChainQueue::has_former_shares)
     }
 
     /// Keeps a verified signature for repeats.
-    pub(super) fn learn(&mut self, chain: &ChainId, verified: Verified) {
+    pub(crate) fn learn(&mut self, chain: &ChainId, verified: Verified) {
         if let Some(queue) = self.chain_queues.get_mut(chain) {
             queue.learn(verified);
         }
     }
 
     /// The highest signature known of a chain.
-    pub(super) fn settled(&self, chain: &ChainId) -> Option<&Verified> {
+    pub(crate) fn settled(&self, chain: &ChainId) -> Option<&Verified> {
         self.chain_queues.get(chain)?.settled.as_ref()
     }
 
     /// Whether the highest signature known of a chain answers a request for these fields.
-    pub(super) fn has_signed(&self, chain: &ChainId, fields: &Fields) -> bool {
+    pub(crate) fn has_signed(&self, chain: &ChainId, fields: &Fields) -> bool {
         self.chain_queues.get(chain).is_some_and(|queue| queue.repeat_of(fields).is_some())
     }
 
     /// Takes the incarnation of a member, this one included, and whether its disk is proven, as
     /// that member reports them.
-    pub(super) fn member_present(
+    pub(crate) fn member_present(
         &mut self,
         member: MemberId,
         incarnation: Incarnation,
@@ -421,11 +420,11 @@ impl Coordinator {
     }
 
     /// A member has begun an incarnation. Its earlier ones are left out of every signing set.
-    pub(super) fn member_begun(&mut self, member: MemberId, incarnation: Incarnation) {
+    pub(crate) fn member_begun(&mut self, member: MemberId, incarnation: Incarnation) {
         self.member_table.begun(member, incarnation);
     }
 
-    pub(super) fn link_up(
+    pub(crate) fn link_up(
         &mut self,
         member: MemberId,
         incarnation: Incarnation,
@@ -445,7 +444,7 @@ impl Coordinator {
         self.retry(present.now);
     }
 
-    pub(super) fn link_down(&mut self, member: MemberId, present: Present<'_>) {
+    pub(crate) fn link_down(&mut self, member: MemberId, present: Present<'_>) {
         self.member_table.down(member);
         let sessions = self.chain_queues.values_mut().flat_map(|queue| &mut queue.sessions);
         // The extensions that a link has carried are forgotten with it.
@@ -463,7 +462,7 @@ impl Coordinator {
         self.raw_link_down(member, present.now);
     }
 
-    pub(super) fn commitments(
+    pub(crate) fn commitments(
         &mut self,
         member: MemberId,
         commitments: Vec<RawCommitment>,
@@ -473,25 +472,25 @@ impl Coordinator {
         self.retry(present.now);
     }
 
-    pub(super) fn own_commitments(&mut self, commitments: Vec<NonceCommitment>, now: Instant) {
+    pub(crate) fn own_commitments(&mut self, commitments: Vec<NonceCommitment>, now: Instant) {
         self.member_table.push_own(commitments);
         self.retry(now);
     }
 
     /// Decodes one waiting commitment in idle time; `false` if none waits.
-    pub(super) fn decode_one(&mut self, now: Instant) -> bool {
+    pub(crate) fn decode_one(&mut self, now: Instant) -> bool {
         self.member_table.decode_one(now)
     }
 
     /// The number of commitments held of the reachable member with the fewest.
-    pub(super) fn nonces_ready(&self) -> usize {
+    pub(crate) fn nonces_ready(&self) -> usize {
         self.member_table.fewest_commitments()
     }
 }
 
 /// Why this request can never be signed here: the settings forbid it, or the key backend would
 /// refuse it. Checked before any watermark is written for it.
-pub(super) fn unsignable(
+pub(crate) fn unsignable(
     key: &ChainKey,
     fields: &Fields,
     extension: Option<&Extension>,
@@ -499,7 +498,7 @@ pub(super) fn unsignable(
     if let Err(refused) = key.non_rp_allowed(extension) {
         return Some(refused.to_string());
     }
-    let (extension, limit, hrs) = (extension?, key.message_limit?, fields.hrs());
+    let (extension, limit, hrs) = (extension?, key.message_limit()?, fields.hrs());
     let bytes = extension.bytes().len();
     let signed = extension_sign_bytes_len(&key.chain, hrs.height, hrs.round, bytes);
     let length = signed.max(extension.total_bytes().saturating_sub(bytes));
@@ -519,4 +518,4 @@ fn find<'a>(
 }
 
 /// How long one try at signing a request may take, forwarding included.
-pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);

@@ -9,7 +9,7 @@
 
 mod context;
 mod faults;
-pub(super) mod hindrance;
+pub(crate) mod hindrance;
 mod io;
 mod isolation;
 mod misfits;
@@ -30,26 +30,28 @@ use crate::protocol::{
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Action, Coordinator, Origin, REQUEST_TIMEOUT};
-use crate::signing::key::ChainKey;
-use crate::signing::participant::nonce_pool::POOL_TARGET;
-use crate::signing::participant::pending_response::{Caller, Evidence};
-use crate::signing::participant::raw_shares::RawWork;
-use crate::signing::participant::work::Work;
-use crate::signing::participant::{Admission, Participant};
 use crate::signing::recovery::StateRecovery;
 use crate::signing::requests::failure_timer::FailureTimer;
 use crate::signing::requests::{Requests, forget_outstanding};
 use crate::signing::task::{Done, Task};
+use crate::signing::verified;
 use crate::signing::whole_keys::WholeKeys;
 use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
-use crate::watermark::{Record, Told};
+use crate::watermark::Record;
 use context::Peer;
+use cosigner_core::key::ChainKey;
+use cosigner_core::participant::POOL_TARGET;
+use cosigner_core::participant::RawWork;
+use cosigner_core::participant::Work;
+use cosigner_core::participant::{Admission, Participant};
+use cosigner_core::participant::{Caller, Evidence};
+use cosigner_core::state_current::Start;
 use faults::Faults;
 use isolation::Isolation;
 use misfits::Misfits;
 use nonces::NonceSupply;
 
-pub(super) use context::Context;
+pub(crate) use context::Context;
 pub use io::{
     Cause, ChainSnapshot, Effect, EngineOptions, Input, PeerSnapshot, Replica, Reply, Snapshot,
     Verdict,
@@ -89,7 +91,10 @@ impl<R: TryCryptoRng> Engine<R> {
     #[must_use]
     pub fn new(mut options: EngineOptions, rng: R, now: Instant, wall: UnixMillis) -> Self {
         let (me, incarnation) = (options.me, options.signed_incarnation.incarnation());
-        let state_current = options.start.state_current();
+        let state_current = match options.start {
+            Start::StateCurrent(state_current) => Some(state_current),
+            Start::StateRecovery(_) => None,
+        };
         // Unless its disk is already proven to be current, the engine starts with a state recovery
         // (I8).
         let recovery = StateRecovery::new(&mut options, now);
@@ -108,10 +113,11 @@ impl<R: TryCryptoRng> Engine<R> {
         let mut coordinator =
             Coordinator::new(me, incarnation, &options.members, all, options.session_base);
         coordinator.member_present(me, incarnation, state_current.is_some());
+        let recorded = options.incarnations.iter().map(|(member, it)| (*member, it.incarnation()));
         let mut participant = Participant::new(
             me,
             incarnation,
-            options.incarnations,
+            recorded.collect(),
             state_current,
             options.hedge,
             starting,
@@ -136,6 +142,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 members: options.members,
                 keys,
                 participant,
+                incarnations: options.incarnations,
                 coordinator,
                 peers: BTreeMap::new(),
                 leader: None,
@@ -174,9 +181,9 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Down { peer, link } => self.down(peer, link),
             Input::Message { peer, link, message } => self.message(peer, link, message),
             Input::Written { chain, receipt } => {
+                self.recovery.file_written(cx, &receipt);
                 let ready = cx.participant.written(&chain, receipt);
                 cx.respond_all(ready);
-                self.recovery.file_written(cx, &chain);
                 self.recovery.send_answers(cx);
             }
             Input::WriteFailed { chain } => {
@@ -193,8 +200,8 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::IncarnationBegun(begun) => self.recovery.incarnation_begun(cx, begun),
             Input::Adopted => self.recovery.adopted(cx),
             Input::AdoptionFailed => self.recovery.write_failed(),
-            Input::StateCurrent(state_current) => {
-                if self.recovery.state_current(cx, state_current) {
+            Input::Proven => {
+                if self.recovery.proven(cx) {
                     self.begin_to_sign();
                 }
             }
@@ -206,10 +213,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.set_generations(&key, others, unsettled);
             }
             Input::TakeOver { chain, records, lowest } => {
-                let own = cx.participant.record(&chain);
-                let records: Vec<Told> =
-                    records.into_iter().map(|record| Told::by_holder(record, own)).collect();
-                if let Some(record) = cx.participant.merge(&chain, &records, lowest, wall) {
+                if let Some(record) = cx.participant.take_over(&chain, records, lowest, wall) {
                     cx.effects.push(Effect::Write { chain, record });
                 }
             }
@@ -353,7 +357,8 @@ impl<R: TryCryptoRng> Engine<R> {
             }
         }
         let cx = &mut self.cx;
-        cx.participant.incarnations.retain(|member, _| !changed.contains(member));
+        cx.incarnations.retain(|member, _| !changed.contains(member));
+        cx.participant.forget_incarnations(&changed);
         cx.coordinator.set_members(&members);
         self.recovery.forget(&changed);
         cx.members = members;
@@ -419,7 +424,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
         cx.observe_height(&chain, request.fields.hrs().height);
-        let named = cx.participant.superseded(request.named());
+        let named = cx.superseded(request.named());
         match cx.participant.admit(caller, request, cx.wall) {
             Ok(Admission { write, work }) => {
                 if let Some(record) = write {
@@ -438,7 +443,7 @@ impl<R: TryCryptoRng> Engine<R> {
     /// Takes a request for raw bytes as a participant. [`Self::work_raw`] computes the shares.
     fn raw_share_request(&mut self, caller: Caller, request: RawShareRequest) {
         let cx = &mut self.cx;
-        let over = cx.participant.superseded(request.sets.iter().flat_map(SigningSet::named));
+        let over = cx.superseded(request.sets.iter().flat_map(SigningSet::named));
         match cx.participant.admit_raw(caller, request, self.raw_work.len()) {
             Ok(work) => self.raw_work.push_back(work),
             Err(refusal) => {
@@ -455,7 +460,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let chain = request.chain.clone();
         cx.observe_height(&chain, request.fields.hrs().height);
         let named = request.asked.iter().map(|(&member, &incarnation)| (member, incarnation));
-        let named = cx.participant.superseded(named);
+        let named = cx.superseded(named);
         cx.report_superseded(caller, named);
         let granting = cx.participant.grant(caller, from, request, cx.wall);
         if let Some(record) = granting.write {
@@ -606,7 +611,7 @@ impl<R: TryCryptoRng> Engine<R> {
             let Some(settled) = cx.coordinator.settled(chain) else { continue };
             let replicated = (cx.replica)(chain, &key.id).and_then(|settled| settled.hrs().ok());
             if replicated < Some(settled.fields().hrs()) {
-                cx.effects.push(Effect::Replicate(settled.settled(key)));
+                cx.effects.push(Effect::Replicate(verified::settled(key, &settled)));
             }
         }
     }
@@ -804,7 +809,7 @@ impl<R: TryCryptoRng> Engine<R> {
             };
             PeerSnapshot { unable: cx.keys.iter().filter_map(able).collect(), ..peer.seen.clone() }
         };
-        let recorded = cx.participant.incarnations.iter();
+        let recorded = cx.incarnations.iter();
         Snapshot {
             leader: cx.leader,
             reachable: cx
@@ -812,7 +817,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 .iter()
                 .map(|(&member, peer)| (member, seen(member, peer)))
                 .collect(),
-            incarnation: cx.participant.incarnation,
+            incarnation: cx.participant.incarnation(),
             incarnations: recorded
                 .map(|(&member, signed)| (member, signed.incarnation()))
                 .collect(),
@@ -844,7 +849,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
     /// Receipts for raw bytes that wait for a key.
     #[cfg(test)]
-    pub(in crate::signing) fn waiting_raw(&self, chain: &ChainId) -> usize {
+    pub(crate) fn waiting_raw(&self, chain: &ChainId) -> usize {
         self.whole_keys.waiting_raw(chain)
     }
 }

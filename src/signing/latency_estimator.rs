@@ -8,13 +8,13 @@ const UNKNOWN: Duration = Duration::from_millis(10);
 /// The shortest timeout. Timers of tokio have a granularity of one millisecond.
 const SHORTEST_TIMEOUT: Duration = Duration::from_millis(2);
 /// The longest timeout before another signing set is opened.
-pub(super) const LONGEST_TIMEOUT: Duration = Duration::from_millis(250);
+pub(crate) const LONGEST_TIMEOUT: Duration = Duration::from_millis(250);
 /// The estimate halves after this long without a sample, so that a slow member is tried again.
 const HALF_LIFE: Duration = Duration::from_secs(5);
 
 /// Smoothed answer time of one member (mean and deviation as in RFC 6298).
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct LatencyEstimator {
+pub(crate) struct LatencyEstimator {
     sampled: Option<Sampled>,
 }
 
@@ -26,7 +26,7 @@ struct Sampled {
 }
 
 impl LatencyEstimator {
-    pub(super) fn sample(&mut self, took: Duration, now: Instant) {
+    pub(crate) fn sample(&mut self, took: Duration, now: Instant) {
         let sampled = match self.sampled {
             None => Sampled { mean: took, deviation: took / 2, at: now },
             Some(old) => Sampled {
@@ -39,7 +39,7 @@ impl LatencyEstimator {
     }
 
     /// Expected answer time. It halves with every half-life without a sample.
-    pub(super) fn expected(&self, now: Instant) -> Duration {
+    pub(crate) fn expected(&self, now: Instant) -> Duration {
         let Some(sampled) = self.sampled else { return UNKNOWN };
         let half_lives = now.saturating_duration_since(sampled.at).as_secs() / HALF_LIFE.as_secs();
         let halved = u32::try_from(half_lives.min(20)).unwrap_or(20);
@@ -47,18 +47,18 @@ impl LatencyEstimator {
     }
 
     /// Whether it has answered, and is expected to take at least this long.
-    pub(super) fn is_known_to_take(&self, long: Duration, now: Instant) -> bool {
+    pub(crate) fn is_known_to_take(&self, long: Duration, now: Instant) -> bool {
         self.sampled.is_some() && self.expected(now) >= long
     }
 
     /// About the 99th percentile of the member's answer times, but at most twice the mean, because
     /// one stall says little about the next answers. `None` if it has never answered.
-    pub(super) fn usually_within(&self) -> Option<Duration> {
+    pub(crate) fn usually_within(&self) -> Option<Duration> {
         self.sampled.map(|known| known.mean + (known.deviation * 4).min(known.mean))
     }
 
     /// How long to wait for the member before another signing set is opened.
-    pub(super) fn timeout(&self) -> Duration {
+    pub(crate) fn timeout(&self) -> Duration {
         self.usually_within().unwrap_or(UNKNOWN).clamp(SHORTEST_TIMEOUT, LONGEST_TIMEOUT)
     }
 }

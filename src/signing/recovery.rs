@@ -1,60 +1,28 @@
 //! State recovery (I8). If the disk may have gone back in time, a starting member asks the others
-//! what it has signed and adopts what they know. It gives nothing until that is on disk. This
-//! module also answers the recoveries of others.
-
-mod answers;
-#[cfg(test)]
-mod answers_tests;
-mod unserved;
+//! what it has signed and adopts what they know. `cosigner_core::recovery` decides; this module sends
+//! the messages, orders the writes, and answers the recoveries of others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
+use cosigner_core::recovery::{
+    Adopted, NotAdopted, Progress, Recovery, UnservedChains, UnservedKey, known_signers,
+};
+use cosigner_core::state_current::{Adoption, MustAsk, Start, StateCurrent};
+
 use crate::protocol::{
-    self, KnownSigners, KnownWatermark, LinkId, Message, Misbehaviour, RecoveryAnswer,
-    RecoveryBody, SignedIncarnation,
+    self, KnownWatermark, LinkId, Message, Misbehaviour, RecoveryAnswer, RecoveryBody,
+    SignedIncarnation,
 };
 use crate::signing::engine::{Context, Effect, EngineOptions};
-use crate::signing::state_current::StateCurrent;
 use crate::types::{ChainId, Hrs, Incarnation, MemberId, name_members};
-use crate::watermark::{JumpLimit, Mark, Record};
-pub use answers::PassedOver;
-use answers::{Progress, RecoveryAnswers};
-use unserved::UnservedChains;
-pub use unserved::{UnconfiguredChain, UnservedKey};
+use crate::watermark::{Record, Watermarked};
 
 /// How long to wait for all members. A member that is up answers within a round trip of its link,
 /// and a link is dialled again within two seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// How an engine starts.
-pub enum Start {
-    /// The disk is already proven to be current.
-    StateCurrent(StateCurrent),
-    /// The peers must be asked.
-    StateRecovery {
-        /// Answers needed for the proof: n − t + 1.
-        needed: usize,
-        /// Some of its own state cannot be read. It then answers no recovery of others before it is
-        /// proven.
-        lost: bool,
-        /// The operator vouches for this disk. After a few seconds, the answers received by then
-        /// are enough.
-        is_operator_trusted: bool,
-    },
-}
-
-impl Start {
-    /// The proof that the disk is current, if there already is one.
-    pub(super) const fn state_current(&self) -> Option<StateCurrent> {
-        match self {
-            Self::StateCurrent(state_current) => Some(*state_current),
-            Self::StateRecovery { .. } => None,
-        }
-    }
-}
 
 /// What `/status` and `/readyz` show of an unfinished state recovery.
 #[derive(Clone, Debug, Default)]
@@ -70,11 +38,13 @@ pub struct RecoverySnapshot {
 }
 
 /// The state recovery of this member, and its answers to those of others.
-pub(super) struct StateRecovery {
+pub(crate) struct StateRecovery {
     signed_incarnation: SignedIncarnation,
     raft_generation: u64,
     phase: Phase,
     needed: usize,
+    /// The highest incarnation of each other member in the answers so far.
+    heard: BTreeMap<MemberId, SignedIncarnation>,
     /// Incarnations of other members that are on disk.
     stored: BTreeMap<MemberId, Incarnation>,
     /// Members whose incarnation is being written.
@@ -93,18 +63,13 @@ pub(super) struct StateRecovery {
 
 enum Phase {
     StateCurrent,
-    Asking(RecoveryAnswers),
-    /// A new incarnation is being written.
-    Beginning,
-    Adopting {
-        /// Chains whose files are being written.
-        writing: BTreeSet<ChainId>,
-        /// Incarnations that are being written, with the files of chains that are not configured.
-        /// `None` once they are on disk.
-        storing: Option<BTreeMap<MemberId, Incarnation>>,
-    },
+    Asking(Box<Recovery>),
+    /// A new incarnation is being written, with which to ask again.
+    Beginning(MustAsk),
+    /// What was found is being written, with these incarnations.
+    Adopting(Adoption, BTreeMap<MemberId, Incarnation>),
     /// Everything is on disk; the boot record is being written.
-    Proving,
+    Proving(StateCurrent),
     Failed,
     Superseded,
 }
@@ -121,10 +86,6 @@ const FORMER_SHARES: &str = "it has answered, but its shares are former ones, so
 const UNCONFIRMED: &str =
     "it has to answer, too: the others disagree about a ceiling, a handover or the shares in use";
 
-/// Most chains and keys in one answer that are unknown here. With 14 peers, all of them still fit
-/// into one answer of this member.
-const MOST_UNKNOWN_CHAINS: usize = 256;
-
 /// An answer to the state recovery of a peer. It waits until everything that it reports is on disk.
 struct PendingAnswer {
     peer: MemberId,
@@ -135,28 +96,18 @@ struct PendingAnswer {
     until: Vec<(ChainId, Hrs)>,
 }
 
-/// The members that can have signed with any key, as far as this one knows.
-fn signers(cx: &Context, unserved: &UnservedChains) -> KnownSigners {
-    KnownSigners::of_all(cx.participant.signers().chain(unserved.signers()))
-}
-
-/// Whether a limit that too few have told may yet be confirmed by a member that has not answered.
-fn waits_for_confirmation(cx: &Context, answers: &RecoveryAnswers) -> bool {
-    let told = |chain: &ChainId, key: &_| answers.told(chain, key, cx.wall);
-    !answers.missing().is_empty() && cx.participant.has_unconfirmed_limit(told, cx.wall)
-}
-
 impl StateRecovery {
     /// Takes its part of the options.
-    pub(super) fn new(options: &mut EngineOptions, now: Instant) -> Self {
+    pub(crate) fn new(options: &mut EngineOptions, now: Instant) -> Self {
         let signed_incarnation = options.signed_incarnation.clone();
         let (phase, needed, lost, stop_waiting_at) = match options.start {
             Start::StateCurrent(_) => (Phase::StateCurrent, 0, false, None),
-            Start::StateRecovery { needed, lost, is_operator_trusted } => {
-                let stop_waiting_at = is_operator_trusted.then(|| now + ANSWER_TIMEOUT);
-                let incarnation = signed_incarnation.incarnation();
-                let answers = RecoveryAnswers::new(options.me, needed, incarnation);
-                (Phase::Asking(answers), needed, lost, stop_waiting_at)
+            Start::StateRecovery(must_ask) => {
+                let stop_waiting_at = must_ask.is_operator_trusted().then(|| now + ANSWER_TIMEOUT);
+                let recovery =
+                    Recovery::new(options.me, must_ask, signed_incarnation.incarnation());
+                let needed = recovery.needed();
+                (Phase::Asking(Box::new(recovery)), needed, must_ask.is_lost(), stop_waiting_at)
             }
         };
         let others = options.incarnations.iter();
@@ -170,6 +121,7 @@ impl StateRecovery {
             raft_generation: options.raft_generation,
             phase,
             needed,
+            heard: BTreeMap::new(),
             stored,
             storing,
             unserved,
@@ -182,17 +134,17 @@ impl StateRecovery {
     }
 
     /// This member holds other shares than before of a chain that it does not serve, or has learnt what was signed.
-    pub(super) fn hold_unserved(&mut self, key: UnservedKey, record: Option<Record>) {
+    pub(crate) fn hold_unserved(&mut self, key: UnservedKey, record: Option<Record>) {
         self.unserved.hold(key, record);
     }
 
     /// Chains that this process does not serve, though this member has a share.
-    pub(super) fn unserved_shares(&self, me: MemberId) -> Vec<ChainId> {
+    pub(crate) fn unserved_shares(&self, me: MemberId) -> Vec<ChainId> {
         self.unserved.shares_of(me).cloned().collect()
     }
 
     /// Why this process signs nothing for a chain that is not in its settings.
-    pub(super) fn why_unserved(&self, chain: &ChainId, me: MemberId) -> String {
+    pub(crate) fn why_unserved(&self, chain: &ChainId, me: MemberId) -> String {
         match self.unserved.shares_of(me).any(|unserved| unserved == chain) {
             true => "it has a share and does not serve this chain yet: restart it, and if that does not help, copy the [[chain]] \
                      of another cosigner.toml to its own",
@@ -202,8 +154,9 @@ impl StateRecovery {
     }
 
     /// These members have left, or others have got their numbers.
-    pub(super) fn forget(&mut self, members: &BTreeSet<MemberId>) {
+    pub(crate) fn forget(&mut self, members: &BTreeSet<MemberId>) {
         self.stored.retain(|member, _| !members.contains(member));
+        self.heard.retain(|member, _| !members.contains(member));
         self.storing.retain(|member| !members.contains(member));
         self.pending.retain(|pending| !members.contains(&pending.peer));
     }
@@ -214,16 +167,16 @@ impl StateRecovery {
 
     /// Sends a peer the standing of this member, and its recovery request if it is waiting for
     /// answers.
-    pub(super) fn introduce(&mut self, cx: &mut Context, peer: MemberId) {
+    pub(crate) fn introduce(&mut self, cx: &mut Context, peer: MemberId) {
         // It may have been away when others began theirs, or have joined since.
-        let others = cx.participant.incarnations.values().filter(|it| it.member() != peer);
+        let others = cx.incarnations.values().filter(|it| it.member() != peer);
         // Its own, too: a member that did not take part in the recovery has not recorded that.
         let own = self.is_state_current().then_some(&self.signed_incarnation);
         let recorded = others.filter(|it| it.member() != cx.me).chain(own).cloned().collect();
         let standing = protocol::Standing { recorded, ..self.standing() };
         cx.send(peer, Message::Standing(standing));
         if let Phase::Asking(answers) = &self.phase
-            && !answers.counted().any(|member| member == peer)
+            && !answers.counted().contains(&peer)
         {
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
         }
@@ -233,7 +186,7 @@ impl StateRecovery {
     /// member records it, or replies with a later one.
     fn announce_incarnation(&mut self, cx: &mut Context, peer: MemberId) {
         let asks_no_more =
-            matches!(self.phase, Phase::Adopting { .. } | Phase::Proving | Phase::StateCurrent);
+            matches!(self.phase, Phase::Adopting(..) | Phase::Proving(_) | Phase::StateCurrent);
         if self.tells_all && asks_no_more {
             let standing = self.standing();
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));
@@ -254,7 +207,7 @@ impl StateRecovery {
         }
     }
 
-    pub(super) fn member_stands(
+    pub(crate) fn member_stands(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
@@ -263,7 +216,7 @@ impl StateRecovery {
         let protocol::Standing { incarnation, state_current, raft_generation, recorded } = standing;
         recorded.into_iter().for_each(|signed| self.superseded(cx, signed));
         // Inform a superseded process at once, not only when it takes part in a request.
-        let over = cx.participant.superseded(std::iter::once((peer, incarnation)));
+        let over = cx.superseded(std::iter::once((peer, incarnation)));
         for signed in over {
             cx.send(peer, Message::Superseded(signed));
         }
@@ -286,7 +239,7 @@ impl StateRecovery {
     /// Another member reports, with a signature, that a member has begun an incarnation. If it is a
     /// later one of this very member, another process of it runs, or this disk has gone back: this
     /// process must not sign any more.
-    pub(super) fn superseded(&mut self, cx: &mut Context, signed: SignedIncarnation) {
+    pub(crate) fn superseded(&mut self, cx: &mut Context, signed: SignedIncarnation) {
         let (member, incarnation) = (signed.member(), signed.incarnation());
         if member != cx.me {
             self.record(cx, signed);
@@ -299,11 +252,11 @@ impl StateRecovery {
         match self.phase {
             // This start is still recovering, so it can continue above that incarnation.
             Phase::Asking(_) => self.begin_above(cx, incarnation.number),
-            Phase::Beginning | Phase::Superseded => {}
+            Phase::Beginning(_) | Phase::Superseded => {}
             _ => {
                 error!(%own, begun = %incarnation, "superseded: another process of this member has begun a later incarnation; stopping");
                 self.phase = Phase::Superseded;
-                cx.participant.state_current = None;
+                cx.participant.stop_signing();
                 cx.effects.push(Effect::Superseded { own, begun: incarnation });
             }
         }
@@ -311,10 +264,8 @@ impl StateRecovery {
 
     /// From now on this member gives nothing together with an earlier incarnation of that one.
     fn record(&mut self, cx: &mut Context, signed: SignedIncarnation) {
-        let (member, incarnation) = (signed.member(), signed.incarnation());
-        let known = cx.participant.incarnations.get(&member).map(SignedIncarnation::incarnation);
-        if known < Some(incarnation) {
-            cx.participant.incarnations.extend([(member, signed)]);
+        let member = signed.member();
+        if cx.record_incarnation(signed) {
             self.store_incarnation(cx, member);
         }
     }
@@ -322,21 +273,21 @@ impl StateRecovery {
     /// Whether a write that this start needs has failed. This process then never signs, but a
     /// restart may help.
     #[must_use]
-    pub(super) const fn has_failed_to_start(&self) -> bool {
+    pub(crate) const fn has_failed_to_start(&self) -> bool {
         matches!(self.phase, Phase::Failed)
     }
 
-    pub(super) fn snapshot(&self, cx: &Context) -> Option<RecoverySnapshot> {
+    pub(crate) fn snapshot(&self, cx: &Context) -> Option<RecoverySnapshot> {
         let mut snapshot = RecoverySnapshot { needed: self.needed, ..RecoverySnapshot::default() };
         match &self.phase {
             Phase::StateCurrent => return None,
             Phase::Failed | Phase::Superseded => snapshot.failed = true,
-            Phase::Beginning | Phase::Adopting { .. } | Phase::Proving => {}
+            Phase::Beginning(_) | Phase::Adopting(..) | Phase::Proving(_) => {}
             Phase::Asking(answers) => {
-                snapshot.counted = answers.counted().collect();
+                snapshot.counted = answers.counted();
                 let others = cx.members.iter().filter(|&&member| member != cx.me);
                 let missing = others.filter(|&member| !snapshot.counted.contains(member));
-                let is_unconfirmed = answers.is_enough() && waits_for_confirmation(cx, answers);
+                let is_unconfirmed = answers.waits_for_confirmation(&cx.participant, cx.wall);
                 let why = |member| match answers.passed_over().get(member) {
                     Some(why) => Some(why.to_string()),
                     None => is_unconfirmed.then(|| UNCONFIRMED.to_owned()),
@@ -360,9 +311,9 @@ impl StateRecovery {
 
     /// Asks all members again whose answers do not count yet, and one that has restarted: its
     /// earlier answer stops counting once its new incarnation is known.
-    pub(super) fn ask_again(&mut self, cx: &mut Context, anew: Option<MemberId>) {
+    pub(crate) fn ask_again(&mut self, cx: &mut Context, anew: Option<MemberId>) {
         let Phase::Asking(answers) = &self.phase else { return };
-        let counted: BTreeSet<MemberId> = answers.counted().collect();
+        let counted = answers.counted();
         let is_asked = |peer: &MemberId| !counted.contains(peer) || anew == Some(*peer);
         let missing: Vec<MemberId> = cx.peers.keys().copied().filter(is_asked).collect();
         for peer in missing {
@@ -370,19 +321,13 @@ impl StateRecovery {
         }
     }
 
-    pub(super) fn peer_answers(
+    pub(crate) fn peer_answers(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
         answer: RecoveryAnswer,
     ) {
-        let implausible = match &answer.body {
-            RecoveryBody::Given { watermarks, .. } => self
-                .too_many(cx, watermarks)
-                .or_else(|| watermarks.iter().find_map(|reported| self.implausible(cx, reported))),
-            RecoveryBody::Refused(_) => None,
-        };
-        let Phase::Asking(answers) = &mut self.phase else {
+        let Phase::Asking(recovery) = &mut self.phase else {
             // A member that did not take part in the recovery may know of a later process of this
             // one.
             if self.tells_all
@@ -392,26 +337,31 @@ impl StateRecovery {
             }
             return;
         };
-        if let Some(why) = implausible {
+        let answer = answer.map(|signed| {
+            let (member, incarnation) = (signed.member(), signed.incarnation());
+            if member != cx.me
+                && self.heard.get(&member).is_none_or(|it| it.incarnation() < incarnation)
+            {
+                self.heard.insert(member, signed);
+            }
+            (member, incarnation)
+        });
+        match recovery.hear(peer, answer, &cx.participant, &self.unserved, cx.wall) {
             // `/readyz` shows why.
-            answers.pass_over(peer, why);
-            return cx.fault(peer, Misbehaviour::WrongRecoveryAnswer);
-        }
-        answers.know_signers(signers(cx, &self.unserved), cx.participant.limit_tellers());
-        match answers.answer(peer, answer, &cx.participant.incarnations) {
-            Progress::Wait => {}
-            Progress::BeginAbove(number) => self.begin_above(cx, number),
-            Progress::Enough => self.hear_all(cx),
+            None => cx.fault(peer, Misbehaviour::WrongRecoveryAnswer),
+            Some(Progress::Wait) => {}
+            Some(Progress::BeginAbove(number)) => self.begin_above(cx, number),
+            Some(Progress::Enough) => self.hear_all(cx),
         }
     }
 
     /// Whether the others have gone on with a chain that comes back is best known to all of them together.
     fn hear_all(&mut self, cx: &mut Context) {
-        let Phase::Asking(answers) = &self.phase else { return };
-        let heard = answers.counted().count().saturating_add(1);
-        if !answers.is_enough() || waits_for_confirmation(cx, answers) {
+        let Phase::Asking(recovery) = &self.phase else { return };
+        if !recovery.is_enough(&cx.participant, cx.wall) {
             return;
         }
+        let heard = recovery.counted().len().saturating_add(1);
         let until = *self.hears_all_until.get_or_insert(cx.now + ANSWER_TIMEOUT);
         if heard >= cx.members.len() || cx.now >= until || !cx.participant.has_left_out() {
             self.adopt(cx);
@@ -419,14 +369,15 @@ impl StateRecovery {
     }
 
     /// Stops waiting for missing answers if the operator vouches for this disk.
-    pub(super) fn stop_waiting(&mut self, cx: &mut Context) {
+    pub(crate) fn stop_waiting(&mut self, cx: &mut Context) {
         if self.hears_all_until.is_some() {
             self.hear_all(cx);
         }
-        let Phase::Asking(answers) = &self.phase else { return };
+        let Phase::Asking(recovery) = &self.phase else { return };
         if self.stop_waiting_at.is_some_and(|at| cx.now >= at) {
-            let counted: BTreeSet<MemberId> = answers.counted().chain([cx.me]).collect();
-            let silent = name_members(cx.members.iter().filter(|it| !counted.contains(it)));
+            let counted = recovery.counted();
+            let silent =
+                name_members(cx.members.iter().filter(|it| **it != cx.me && !counted.contains(it)));
             warn!(
                 "continuing without an answer from {silent}, because of disk_is_never_restored or `cosigner state trust-disk`"
             );
@@ -434,149 +385,94 @@ impl StateRecovery {
         }
     }
 
-    /// Limits the unknown chains in one answer. This member must report everything that it adopts
-    /// to others, and no peer may fill its answers up.
-    fn too_many(&self, cx: &Context, watermarks: &[KnownWatermark]) -> Option<PassedOver> {
-        let is_own = |it: &&KnownWatermark| {
-            cx.participant.key_id(&it.chain) == Some(it.key)
-                || self.unserved.record(&it.chain, &it.key).is_some()
-        };
-        let reported = watermarks.iter().filter(|it| !is_own(it)).count();
-        (reported > MOST_UNKNOWN_CHAINS)
-            .then_some(PassedOver::TooMany { reported, most: MOST_UNKNOWN_CHAINS })
-    }
-
-    /// Rejects an answer with which a dishonest member could stop this one for good.
-    fn implausible(&self, cx: &Context, reported: &KnownWatermark) -> Option<PassedOver> {
-        let at = reported.mark.as_ref().map(Mark::hrs)?;
-        let (own, limit) = match cx.participant.readable(&reported.chain, &reported.key) {
-            Some((record, limit)) => (record, limit),
-            None => (self.unserved.record(&reported.chain, &reported.key)?, JumpLimit::default()),
-        };
-        let own_at = own.hrs()?;
-        let is_plausible = own.allows_rise_to(at.height, cx.wall, limit);
-        let chain = reported.chain.clone();
-        (!is_plausible).then_some(PassedOver::TooFar { chain, reported: at, own: own_at })
-    }
-
     fn begin_above(&mut self, cx: &mut Context, number: u64) {
+        let Phase::Asking(recovery) = &self.phase else { return };
         let number = number.max(self.signed_incarnation.incarnation().number).saturating_add(1);
         info!(
             number,
             "the others know a later incarnation of this member than this disk does: beginning one above it"
         );
-        self.phase = Phase::Beginning;
-        // A disk that has lost an incarnation is outdated, so the answers are required after all.
+        self.phase = Phase::Beginning(recovery.again());
         self.stop_waiting_at = None;
         self.hears_all_until = None;
         cx.effects.push(Effect::BeginIncarnation { number });
     }
 
     /// A new incarnation of this member is on disk: asks all peers with it.
-    pub(super) fn incarnation_begun(&mut self, cx: &mut Context, signed: SignedIncarnation) {
-        let Phase::Beginning = self.phase else { return };
+    pub(crate) fn incarnation_begun(&mut self, cx: &mut Context, signed: SignedIncarnation) {
+        let Phase::Beginning(must_ask) = self.phase else { return };
         let incarnation = signed.incarnation();
-        let answers = RecoveryAnswers::new(cx.me, self.needed, incarnation);
-        cx.participant.incarnation = incarnation;
+        cx.participant.begin_incarnation(incarnation);
         cx.coordinator.member_present(cx.me, incarnation, false);
         self.signed_incarnation = signed;
-        self.phase = Phase::Asking(answers);
+        self.phase = Phase::Asking(Box::new(Recovery::new(cx.me, must_ask, incarnation)));
         let peers: Vec<MemberId> = cx.peers.keys().copied().collect();
         for peer in peers {
             self.introduce(cx, peer);
         }
     }
 
-    /// I2: an unreadable watermark file is never replaced by an empty one. Returns a chain that no
-    /// answer knows.
-    fn unknown_to_all(&self, cx: &Context, answers: &RecoveryAnswers) -> Option<ChainId> {
-        let unread = cx.participant.unread_chains();
-        unread.into_iter().find_map(|(chain, key)| {
-            answers.told(&chain, &key, cx.wall).is_empty().then_some(chain)
-        })
-    }
-
-    /// Discards all answers, so that the peers are asked until one of them knows the chain.
-    fn pass_over_all(&mut self, chain: &ChainId) {
-        let Phase::Asking(answers) = &mut self.phase else { return };
-        if answers.pass_over_ignorant(chain) {
-            warn!(%chain, "its watermark cannot be read, and no other cosigner has one: stop this cosigner and run `cosigner state raise`");
-        }
-    }
-
-    /// There are enough answers: adopts the highest watermark among this disk and the answers, for
-    /// every chain and key.
+    /// Has what the answers know written to the disk.
     fn adopt(&mut self, cx: &mut Context) {
-        let Phase::Asking(answers) = &self.phase else { return };
-        if let Some(chain) = self.unknown_to_all(cx, answers) {
-            return self.pass_over_all(&chain);
-        }
-        let counted: Vec<MemberId> = answers.counted().collect();
+        let Phase::Asking(recovery) = &mut self.phase else { return };
+        let Adopted { adoption, served, unserved } = match recovery.adopt(
+            &mut cx.participant,
+            &mut self.unserved,
+            cx.wall,
+        ) {
+            Ok(adopted) => adopted,
+            Err(NotAdopted::TooFewAnswers) => return,
+            Err(NotAdopted::UnknownToAll(chain)) => {
+                return warn!(%chain, "its watermark cannot be read, and no other cosigner has one: stop this cosigner and run `cosigner state raise`");
+            }
+        };
+        let counted = recovery.counted();
         if !counted.is_empty() {
             info!("{} answered: adopting what they know", name_members(&counted));
         }
-        // Chains in the settings: each has an open watermark file.
-        let mut writing = BTreeSet::new();
-        for chain in cx.participant.chain_ids() {
-            let key = cx.participant.key_id(&chain);
-            let told = key.map(|key| answers.told(&chain, &key, cx.wall)).unwrap_or_default();
-            if let Some(record) = cx.participant.merge(&chain, &told, 0, cx.wall) {
-                writing.insert(chain.clone());
-                cx.effects.push(Effect::Write { chain, record });
-            }
+        cx.effects
+            .extend(served.into_iter().map(|(chain, record)| Effect::Write { chain, record }));
+        for signed in std::mem::take(&mut self.heard).into_values() {
+            cx.record_incarnation(signed);
         }
-        // Chains that are not in the settings.
-        let mut reported = answers.reported_chains();
-        reported.retain(|(chain, key)| cx.participant.key_id(chain) != Some(*key));
-        let told = |chain: &ChainId, key: &_| answers.told(chain, key, cx.wall);
-        let unconfigured_chains = self.unserved.merge(reported, told, cx.wall);
-        // Incarnations: a later one of any member supersedes the recorded one.
-        for (member, signed) in answers.incarnations() {
-            let known =
-                cx.participant.incarnations.get(&member).map(SignedIncarnation::incarnation);
-            if known < Some(signed.incarnation()) {
-                cx.participant.incarnations.insert(member, signed);
-            }
-        }
-        let incarnations: Vec<SignedIncarnation> =
-            cx.participant.incarnations.values().cloned().collect();
+        let incarnations: Vec<SignedIncarnation> = cx.incarnations.values().cloned().collect();
         let storing =
             incarnations.iter().map(|signed| (signed.member(), signed.incarnation())).collect();
         // Write everything before the boot record, which proves the disk.
-        cx.effects.push(Effect::Adopt { incarnations, unconfigured_chains });
-        self.phase = Phase::Adopting { writing, storing: Some(storing) };
+        cx.effects.push(Effect::Adopt { incarnations, unconfigured_chains: unserved });
+        self.phase = Phase::Adopting(adoption, storing);
     }
 
     /// Incarnations and the files of chains that are not configured are on disk.
-    pub(super) fn adopted(&mut self, cx: &mut Context) {
+    pub(crate) fn adopted(&mut self, cx: &mut Context) {
         // Only these incarnations: later ones have a write of their own.
-        if let Phase::Adopting { storing, .. } = &mut self.phase {
-            self.stored.extend(storing.take().unwrap_or_default());
+        if let Phase::Adopting(adoption, storing) = &mut self.phase {
+            self.stored.append(storing);
+            adoption.stored();
         }
         self.prove_if_written(cx);
     }
 
-    /// The file of a chain is written. It must be the write of the recovery, because an unproven
-    /// member gives nothing.
-    pub(super) fn file_written(&mut self, cx: &mut Context, chain: &ChainId) {
-        if let Phase::Adopting { writing, .. } = &mut self.phase {
-            writing.remove(chain);
+    /// The file of a chain is written.
+    pub(crate) fn file_written(&mut self, cx: &mut Context, receipt: &Watermarked) {
+        if let Phase::Adopting(adoption, _) = &mut self.phase {
+            adoption.written(receipt);
             self.prove_if_written(cx);
         }
     }
 
     /// Writes the boot record once everything that the recovery changes is on disk.
     fn prove_if_written(&mut self, cx: &mut Context) {
-        let Phase::Adopting { writing, storing } = &self.phase else { return };
-        if storing.is_some() || !writing.is_empty() {
-            return;
+        if let Phase::Adopting(adoption, _) = &self.phase
+            && let Some(state_current) = adoption.complete()
+        {
+            self.phase = Phase::Proving(state_current);
+            cx.effects.push(Effect::Prove);
         }
-        self.phase = Phase::Proving;
-        cx.effects.push(Effect::Prove);
     }
 
     /// A write that the recovery needs has failed. This process cannot know what its disk holds.
-    pub(super) fn write_failed(&mut self) {
+    pub(crate) fn write_failed(&mut self) {
         let unproven = !matches!(self.phase, Phase::StateCurrent | Phase::Superseded);
         if unproven {
             error!("what the others have reported could not be written: repair the disk");
@@ -586,14 +482,12 @@ impl StateRecovery {
 
     /// Disk and boot record are written: this member signs from now on. `false` if nothing has
     /// changed.
-    pub(super) fn state_current(&mut self, cx: &mut Context, state_current: StateCurrent) -> bool {
-        if !matches!(self.phase, Phase::Proving) {
-            return false;
-        }
+    pub(crate) fn proven(&mut self, cx: &mut Context) -> bool {
+        let Phase::Proving(state_current) = self.phase else { return false };
         info!(incarnation = %self.signed_incarnation.incarnation(), "this disk is current: ready to sign");
         self.phase = Phase::StateCurrent;
         self.lost = false;
-        cx.participant.state_current = Some(state_current);
+        cx.participant.begin_signing(state_current);
         cx.coordinator.member_present(cx.me, self.signed_incarnation.incarnation(), true);
         cx.coordinator.retry(cx.now);
         true
@@ -604,7 +498,7 @@ impl StateRecovery {
     /// A member has begun an incarnation and asks what this one knows. Earlier incarnations get
     /// nothing from now on. The answer leaves once that, and everything that was given before, is
     /// on disk.
-    pub(super) fn peer_asks(
+    pub(crate) fn peer_asks(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
@@ -615,13 +509,13 @@ impl StateRecovery {
             return;
         }
         let asked = signed.incarnation();
-        if let Some(known) = cx.participant.incarnations.get(&peer)
+        if let Some(known) = cx.incarnations.get(&peer)
             && known.incarnation() > asked
         {
             let body = RecoveryBody::Refused(known.clone());
             return cx.send_on(link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }
-        cx.participant.incarnations.insert(peer, signed.clone());
+        cx.record_incarnation(signed.clone());
         cx.coordinator.member_present(peer, asked, false);
         let (mut watermarks, until) = cx.participant.promised();
         watermarks.extend(self.unserved.watermarks());
@@ -634,7 +528,7 @@ impl StateRecovery {
     /// Writes the newest incarnation of a member. There is one write at a time, however often the
     /// member restarts.
     fn store_incarnation(&mut self, cx: &mut Context, member: MemberId) {
-        let Some(signed) = cx.participant.incarnations.get(&member) else { return };
+        let Some(signed) = cx.incarnations.get(&member) else { return };
         let stored = self.stored.get(&member);
         if stored < Some(&signed.incarnation()) && self.storing.insert(member) {
             cx.effects.push(Effect::StoreIncarnation(signed.clone()));
@@ -642,7 +536,7 @@ impl StateRecovery {
     }
 
     /// The incarnation of a member is on disk, and in the boot record if there is one.
-    pub(super) fn incarnation_stored(
+    pub(crate) fn incarnation_stored(
         &mut self,
         cx: &mut Context,
         member: MemberId,
@@ -657,7 +551,7 @@ impl StateRecovery {
 
     /// Tells all others that a member has begun anew: it may not reach them, and an older copy of its disk may do so.
     fn pass_on(&self, cx: &mut Context, member: MemberId) {
-        let Some(signed) = cx.participant.incarnations.get(&member).cloned() else { return };
+        let Some(signed) = cx.incarnations.get(&member).cloned() else { return };
         let peers: Vec<MemberId> = cx.peers.keys().copied().collect();
         for peer in peers {
             cx.send(peer, Message::Superseded(signed.clone()));
@@ -665,12 +559,12 @@ impl StateRecovery {
     }
 
     /// The incarnation could not be written. The member may ask again.
-    pub(super) fn incarnation_not_stored(&mut self, member: MemberId) {
+    pub(crate) fn incarnation_not_stored(&mut self, member: MemberId) {
         self.storing.remove(&member);
     }
 
     /// Sends the answers for which everything is on disk.
-    pub(super) fn send_answers(&mut self, cx: &mut Context) {
+    pub(crate) fn send_answers(&mut self, cx: &mut Context) {
         if self.pending.is_empty() {
             return;
         }
@@ -683,9 +577,9 @@ impl StateRecovery {
                 continue;
             }
             let incarnation = self.signed_incarnation.incarnation();
-            let incarnations = cx.participant.incarnations.values().cloned().collect();
+            let incarnations = cx.incarnations.values().cloned().collect();
             let watermarks = pending.watermarks;
-            let signers = signers(cx, &self.unserved);
+            let signers = known_signers(&cx.participant, &self.unserved);
             let replaced = BTreeMap::new();
             let body =
                 RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced };

@@ -45,7 +45,7 @@ pub struct TracedAnswer {
 }
 
 impl RequestTrace {
-    pub(super) fn of(chain: &ChainId, fields: &Fields, received: Instant) -> Self {
+    pub(crate) fn of(chain: &ChainId, fields: &Fields, received: Instant) -> Self {
         let hash = fields.block_id().and_then(|block| block.hash);
         let block = hash.map_or_else(|| "nil".to_owned(), |hash| hex::encode(hash.split_at(4).0));
         Self {

@@ -2,8 +2,8 @@
 //! that fails, and answered.
 
 mod coordinator_health;
-pub(super) mod failure_timer;
-pub(super) mod route;
+pub(crate) mod failure_timer;
+pub(crate) mod route;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -14,13 +14,13 @@ use crate::protocol::{Forward, Forwarded, Message, Misbehaviour, Outcome, Reques
 use crate::signing::coordinator::signing_session::{SigningRequest, allowance};
 use crate::signing::coordinator::{Origin, REQUEST_TIMEOUT, unsignable};
 use crate::signing::engine::{Cause, Context, Effect, Reply, Verdict};
-use crate::signing::participant::pending_response::Caller;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Check, Task};
-use crate::signing::verified::Verified;
 use crate::types::{ChainId, Hrs, MemberId, Step};
 use crate::watermark::Denial;
 use coordinator_health::CoordinatorHealth;
+use cosigner_core::participant::Caller;
+use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
 use route::{Route, route};
 
@@ -45,7 +45,7 @@ const PING_TIMEOUT: Duration = Duration::from_millis(250);
 const AVOIDED_FOR: Duration = Duration::from_secs(2);
 
 /// All open requests of the validators of this node.
-pub(super) struct Requests {
+pub(crate) struct Requests {
     pending: BTreeMap<u64, Pending>,
     /// Every forwarding of a request, until the request ends.
     forwards: HashMap<RequestId, Sent>,
@@ -96,7 +96,7 @@ struct Sent {
 }
 
 /// A forwarded request that was not answered in time.
-pub(super) struct Outstanding {
+pub(crate) struct Outstanding {
     /// When it was forwarded.
     sent: Instant,
     chain: ChainId,
@@ -104,13 +104,13 @@ pub(super) struct Outstanding {
 }
 
 impl Requests {
-    pub(super) fn new(failure_timers: HashMap<ChainId, FailureTimer>) -> Self {
+    pub(crate) fn new(failure_timers: HashMap<ChainId, FailureTimer>) -> Self {
         let (pending, forwards, health) = (BTreeMap::new(), HashMap::new(), BTreeMap::new());
         Self { pending, forwards, next_id: 0, health, failure_timers }
     }
 
     /// Takes a request of a validator.
-    pub(super) fn ask(
+    pub(crate) fn ask(
         &mut self,
         cx: &mut Context,
         ticket: u64,
@@ -193,7 +193,7 @@ impl Requests {
         let ready = prefer(untried, |member| ready.contains(member));
         // While the disk of this member is not proven, it cannot sign, and may not reach those that
         // can.
-        let may_sign = cx.participant.state_current.is_some();
+        let may_sign = cx.participant.is_state_current();
         let is_proven =
             |member: &MemberId| cx.peers.get(member).is_some_and(|peer| peer.seen.state_current);
         let may_sign = prefer(ready, |member| may_sign || is_proven(member));
@@ -246,7 +246,7 @@ impl Requests {
     }
 
     /// A member can no longer be reached.
-    pub(super) fn link_down(&mut self, cx: &mut Context, member: MemberId) {
+    pub(crate) fn link_down(&mut self, cx: &mut Context, member: MemberId) {
         let to = |(&ticket, pending): (&u64, &Pending)| {
             pending.forwarded.is_some_and(|sent| sent.to == member).then_some(ticket)
         };
@@ -274,7 +274,7 @@ impl Requests {
     // ---- answers of coordinators ----------------------------------------------------------------
 
     /// I5: verifies the answer of a coordinator before the validator gets it.
-    pub(super) fn answered(&mut self, cx: &mut Context, peer: MemberId, forwarded: Forwarded) {
+    pub(crate) fn answered(&mut self, cx: &mut Context, peer: MemberId, forwarded: Forwarded) {
         self.late_reply(cx, peer, &forwarded);
         let Some(Sent { ticket, to, .. }) = self.forwards.get(&forwarded.id).copied() else {
             // The request has ended, or never existed.
@@ -310,7 +310,7 @@ impl Requests {
 
     /// Takes a verified answer. `genuine` is the signature of the vote if all signatures in the
     /// answer have verified.
-    pub(super) fn checked(
+    pub(crate) fn checked(
         &mut self,
         cx: &mut Context,
         peer: MemberId,
@@ -412,7 +412,7 @@ impl Requests {
     // ---- answers to validators ------------------------------------------------------------------
 
     /// Ends a request of a validator.
-    pub(super) fn conclude(
+    pub(crate) fn conclude(
         &mut self,
         cx: &mut Context,
         ticket: u64,
@@ -478,12 +478,12 @@ impl Requests {
     }
 
     /// Whether requests for this chain have failed for so long, without a success in between.
-    pub(super) fn has_failed_for(&self, chain: &ChainId, limit: Duration, now: Instant) -> bool {
+    pub(crate) fn has_failed_for(&self, chain: &ChainId, limit: Duration, now: Instant) -> bool {
         self.failure_timers.get(chain).is_some_and(|timer| timer.has_failed_for(limit, now))
     }
 
     /// When [`Self::timer`] wants to be called next.
-    pub(super) fn next_timer(&self) -> Option<Instant> {
+    pub(crate) fn next_timer(&self) -> Option<Instant> {
         let due = self.pending.values().map(|pending| {
             let retry = pending.forwarded.map(|sent| sent.retry_at);
             let answer = pending.answer_by.filter(|_| !pending.answered);
@@ -494,7 +494,7 @@ impl Requests {
 
     /// Ends requests whose deadline has passed, and sends those elsewhere that their coordinator
     /// has not answered in time.
-    pub(super) fn timer(&mut self, cx: &mut Context) {
+    pub(crate) fn timer(&mut self, cx: &mut Context) {
         for ticket in self.pending.keys().copied().collect::<Vec<_>>() {
             self.check(cx, ticket);
         }
@@ -567,7 +567,7 @@ impl Requests {
 
     /// The member has not answered a request. If it answers pings, it is not merely away.
     fn record_late(&mut self, cx: &mut Context, member: MemberId, chain: ChainId, hrs: Hrs) {
-        if cx.participant.state_current.is_none() {
+        if !cx.participant.is_state_current() {
             // The cluster may lack only this member, whose disk is not proven yet.
             return;
         }
@@ -624,7 +624,7 @@ impl Requests {
 }
 
 /// Drops late requests to which no answer is expected any more.
-pub(super) fn forget_outstanding(cx: &mut Context) {
+pub(crate) fn forget_outstanding(cx: &mut Context) {
     for peer in cx.peers.values_mut() {
         peer.outstanding.retain(|_, outstanding| cx.now < outstanding.sent + AVOIDED_FOR);
     }

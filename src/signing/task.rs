@@ -14,11 +14,12 @@ use crate::privval::{Extension, Fields};
 use crate::protocol::{Forwarded, SessionId, Signed};
 use crate::signing::coordinator::Content;
 use crate::signing::coordinator::signing_session::Part;
-use crate::signing::key::ChainKey;
-use crate::signing::participant::pending_response::{Caller, PendingResponse, ReadyResponse};
-use crate::signing::participant::work::Work;
-use crate::signing::verified::{Made, Verified, extension_is_signed};
+use crate::signing::verified::Made;
 use crate::types::{ChainId, MemberId};
+use cosigner_core::key::ChainKey;
+use cosigner_core::participant::Work;
+use cosigner_core::participant::{Caller, PendingResponse, ReadyResponse};
+use cosigner_core::verified::{Verified, extension_is_signed};
 
 /// A computation to run.
 pub struct Task(Job);
@@ -34,7 +35,7 @@ enum Job {
 }
 
 /// The result of a [`Job`].
-pub(super) enum Done {
+pub(crate) enum Done {
     Shares { chain: ChainId, caller: Caller, made: Result<PendingResponse, Box<ReadyResponse>> },
     Packages { chain: ChainId, session: SessionId, packages: Vec<(u32, SigningPackage)> },
     Forwarded { peer: MemberId, forwarded: Forwarded, genuine: Option<Verified> },
@@ -42,36 +43,36 @@ pub(super) enum Done {
 }
 
 /// Rounds that the coordinator aggregates without a share of its own.
-pub(super) struct Packages {
-    pub(super) key: Arc<ChainKey>,
-    pub(super) session: SessionId,
-    pub(super) fields: Fields,
-    pub(super) extension: Option<Extension>,
-    pub(super) rounds: Vec<(u32, Part, BTreeMap<MemberId, NonceCommitment>)>,
+pub(crate) struct Packages {
+    pub(crate) key: Arc<ChainKey>,
+    pub(crate) session: SessionId,
+    pub(crate) fields: Fields,
+    pub(crate) extension: Option<Extension>,
+    pub(crate) rounds: Vec<(u32, Part, BTreeMap<MemberId, NonceCommitment>)>,
 }
 
 /// What a forwarded answer must match.
-pub(super) struct Check {
-    pub(super) key: Arc<ChainKey>,
-    pub(super) fields: Fields,
-    pub(super) extension: Option<Extension>,
-    pub(super) signed: Signed,
+pub(crate) struct Check {
+    pub(crate) key: Arc<ChainKey>,
+    pub(crate) fields: Fields,
+    pub(crate) extension: Option<Extension>,
+    pub(crate) signed: Signed,
 }
 
 impl Task {
-    pub(super) fn shares(work: Work, me: MemberId, known: Vec<NonceCommitment>) -> Self {
+    pub(crate) fn shares(work: Work, me: MemberId, known: Vec<NonceCommitment>) -> Self {
         Self(Job::Shares { work: Box::new(work), me, known })
     }
 
-    pub(super) const fn packages(packages: Packages) -> Self {
+    pub(crate) const fn packages(packages: Packages) -> Self {
         Self(Job::Packages(packages))
     }
 
-    pub(super) const fn forwarded(check: Check, peer: MemberId, forwarded: Forwarded) -> Self {
+    pub(crate) const fn forwarded(check: Check, peer: MemberId, forwarded: Forwarded) -> Self {
         Self(Job::Forwarded { check, peer, forwarded })
     }
 
-    pub(super) const fn key_used(
+    pub(crate) const fn key_used(
         key: Arc<ChainKey>,
         content: Content,
         signatures: Signatures,
@@ -101,7 +102,7 @@ impl Task {
 }
 
 impl Computed {
-    pub(super) fn into_done(self) -> Done {
+    pub(crate) fn into_done(self) -> Done {
         self.0
     }
 }
@@ -112,10 +113,8 @@ impl Packages {
     fn make(self) -> Done {
         let Self { key, session, fields, extension, rounds } = self;
         let package = |(id, part, commitments): (u32, Part, BTreeMap<_, _>)| {
-            let split = key.split.as_ref()?;
             let message = part.message(&key.chain, &fields, extension.as_ref())?;
-            let package = SigningPackage::new(&split.verifying_key, &commitments, &message);
-            Some((id, package.ok()?))
+            Some((id, key.package(&commitments, &message).ok()?))
         };
         let packages = rounds.into_iter().filter_map(package).collect();
         Done::Packages { chain: key.chain.clone(), session, packages }
@@ -124,7 +123,7 @@ impl Packages {
 
 impl Check {
     /// I5: the signature of the vote, if it and those of the extension verify for this request.
-    pub(super) fn genuine(&self) -> Option<Verified> {
+    pub(crate) fn genuine(&self) -> Option<Verified> {
         let Self { key, fields, extension, signed } = self;
         let fields = fields.with_timestamp(signed.timestamp);
         let verified = Verified::check(key, &fields, &signed.signature)?;

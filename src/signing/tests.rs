@@ -21,6 +21,8 @@ mod recovery_lies;
 mod recovery_rollback;
 mod recovery_walks;
 mod signatures;
+#[path = "../../tests/support/starts.rs"]
+pub(crate) mod starts;
 mod suspects;
 mod whole;
 

@@ -29,7 +29,7 @@ const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 const OVERTAKEN: &str = "a later request came first while the key was busy";
 
 /// The present use of each whole key, and what waits for it.
-pub(super) struct WholeKeys(BTreeMap<ChainId, KeyQueue>);
+pub(crate) struct WholeKeys(BTreeMap<ChainId, KeyQueue>);
 
 #[derive(Debug, Default)]
 struct KeyQueue {
@@ -81,7 +81,7 @@ impl KeyQueue {
 }
 
 impl WholeKeys {
-    pub(super) fn new(chains: impl Iterator<Item = ChainId>) -> Self {
+    pub(crate) fn new(chains: impl Iterator<Item = ChainId>) -> Self {
         Self(chains.map(|chain| (chain, KeyQueue::default())).collect())
     }
 
@@ -89,7 +89,7 @@ impl WholeKeys {
 
     /// Uses the key with the receipt of a complete set of grants. A call is never cancelled: a
     /// request for the same content joins it, and any other waits for its end.
-    pub(super) fn sign(
+    pub(crate) fn sign(
         &mut self,
         cx: &mut Context,
         chain: ChainId,
@@ -130,7 +130,7 @@ impl WholeKeys {
     }
 
     /// The backend has returned from signing a vote.
-    pub(super) fn signed(
+    pub(crate) fn signed(
         &mut self,
         cx: &mut Context,
         chain: &ChainId,
@@ -153,7 +153,7 @@ impl WholeKeys {
     }
 
     /// The use of a key has ended, and its signatures are verified (I5).
-    pub(super) fn done(&mut self, cx: &mut Context, chain: &ChainId, made: Result<Made, KeyFault>) {
+    pub(crate) fn done(&mut self, cx: &mut Context, chain: &ChainId, made: Result<Made, KeyFault>) {
         let Some(queue) = self.0.get_mut(chain) else { return };
         let Some(InUse { of: Use::Vote(content), .. }) = queue.in_use.take() else { return };
         let (coordinator, present) = cx.coordinating();
@@ -175,7 +175,7 @@ impl WholeKeys {
     // ---- raw bytes ------------------------------------------------------------------------------
 
     /// Queues raw bytes behind all votes that wait for the key.
-    pub(super) fn sign_raw(
+    pub(crate) fn sign_raw(
         &mut self,
         cx: &mut Context,
         chain: ChainId,
@@ -195,7 +195,7 @@ impl WholeKeys {
     }
 
     /// The backend has returned from signing raw bytes.
-    pub(super) fn signed_raw(
+    pub(crate) fn signed_raw(
         &mut self,
         cx: &mut Context,
         chain: ChainId,
@@ -217,7 +217,7 @@ impl WholeKeys {
 
     /// Receipts for raw bytes that wait for a key.
     #[cfg(test)]
-    pub(super) fn waiting_raw(&self, chain: &ChainId) -> usize {
+    pub(crate) fn waiting_raw(&self, chain: &ChainId) -> usize {
         self.0.get(chain).map_or(0, |queue| queue.raw.len())
     }
 
@@ -244,7 +244,7 @@ impl WholeKeys {
     // ---- access to the key ----------------------------------------------------------------------
 
     /// Records whether the key can be used, and logs each change once.
-    pub(super) fn record_health(
+    pub(crate) fn record_health(
         &mut self,
         cx: &mut Context,
         chain: &ChainId,
@@ -271,13 +271,13 @@ impl WholeKeys {
     }
 
     /// When the next call becomes late.
-    pub(super) fn next_timer(&self) -> Option<Instant> {
+    pub(crate) fn next_timer(&self) -> Option<Instant> {
         let calls = self.0.values().filter_map(|queue| queue.in_use.as_ref());
         calls.filter(|call| !call.is_late).map(|call| call.since + KEY_TIMEOUT).min()
     }
 
     /// Handles late calls, and a leader that cannot sign.
-    pub(super) fn timer(&mut self, cx: &mut Context) {
+    pub(crate) fn timer(&mut self, cx: &mut Context) {
         let chains: Vec<ChainId> = self.0.keys().cloned().collect();
         for chain in chains {
             let late = self.0.get_mut(&chain).and_then(|queue| queue.take_late(cx.now));

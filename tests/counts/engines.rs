@@ -10,9 +10,7 @@ use allocation_counter::measure;
 use cosigner::frost::HedgeSecret;
 use cosigner::frost::deal::deal;
 use cosigner::protocol::{Identity, LinkId, Message, SignedIncarnation};
-use cosigner::signing::{
-    ChainKey, Effect, Engine, EngineOptions, Input, Start, Starting, StateCurrent, Verdict,
-};
+use cosigner::signing::{ChainKey, Effect, Engine, EngineOptions, Input, Starting, Verdict};
 use cosigner::types::{
     ChainId, ClusterKey, Incarnation, MemberId, SetupHash, Threshold, UnixMillis,
 };
@@ -214,7 +212,7 @@ impl Node {
                 incarnation(me),
             )
             .unwrap(),
-            start: Start::StateCurrent(StateCurrent::asserted()),
+            start: crate::support::starts::proven(),
             tells_all: false,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),

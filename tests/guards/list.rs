@@ -20,7 +20,7 @@ pub struct Guard {
     /// What it says no to.
     pub what: String,
     /// Where it is.
-    file: String,
+    pub file: String,
     /// The code that it is.
     old: String,
     /// What is there without it.

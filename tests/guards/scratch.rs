@@ -20,7 +20,7 @@ const LONGEST_RUN: Duration = Duration::from_mins(2);
 /// Names the guard that is out, or several with `+` between them; not one of the names that the tests hide from the programs they start.
 const VARIABLE: &str = "GUARD_TAKEN_OUT";
 
-/// At the end of `lib.rs` of the copy.
+/// At the end of each `lib.rs` of the copy.
 const SWITCH: &str = r#"
 /// Whether a guard is taken out.
 pub(crate) fn is_out(guard: &str) -> bool {
@@ -34,7 +34,7 @@ pub struct Scratch {
     target: PathBuf,
     log: PathBuf,
     /// Those that hold the tests.
-    programs: BTreeMap<String, PathBuf>,
+    programs: Vec<(String, PathBuf)>,
 }
 
 /// What a run of tests came to.
@@ -60,7 +60,7 @@ impl Scratch {
     pub fn copy() -> Self {
         let place = our_target().join("guards");
         let (tree, target) = (place.join("tree"), place.join("target"));
-        let (log, programs) = (place.join("log"), BTreeMap::new());
+        let (log, programs) = (place.join("log"), Vec::new());
         fs::create_dir_all(&tree).unwrap();
         let scratch = Self { tree, target, log, programs };
         scratch.copy_all(&guards());
@@ -105,8 +105,8 @@ impl Scratch {
             if let Some(edits) = edits.get(file) {
                 content = edited(String::from_utf8(content).unwrap(), edits).into_bytes();
             }
-            if file == "src/lib.rs" {
-                content.extend(SWITCH.as_bytes());
+            if file.ends_with("src/lib.rs") {
+                content = [b"#![allow(unused)]\n", content.as_slice(), SWITCH.as_bytes()].concat();
             }
             let to = self.tree.join(file);
             // A file that has not changed keeps its time, or all would be built again.
@@ -166,13 +166,24 @@ impl Scratch {
         for line in said.lines().filter_map(|line| line.trim().strip_prefix("Executable ")) {
             let (source, path) = line.trim_end_matches(')').split_once(" (").unwrap();
             let name = source.rsplit(['/', ' ']).next().unwrap().trim_end_matches(".rs");
-            self.programs.insert(name.to_owned(), self.tree.join(path));
+            self.programs.push((name.to_owned(), self.tree.join(path)));
         }
     }
 
     /// Runs tests of one file, without the guard of this name, or with all of them.
     pub fn run(&self, file: &str, tests: &[&Test], out: Option<&str>) -> Ran {
-        let mut program = Command::new(&self.programs[program_of(file)]);
+        let mut all = Ran { failed: BTreeSet::new(), broke: None };
+        // Both crates have a library.
+        for (_, program) in self.programs.iter().filter(|(name, _)| name == program_of(file)) {
+            let Ran { failed, broke } = self.run_program(program, tests, out);
+            all.failed.extend(failed);
+            all.broke = all.broke.or(broke);
+        }
+        all
+    }
+
+    fn run_program(&self, program: &Path, tests: &[&Test], out: Option<&str>) -> Ran {
+        let mut program = Command::new(program);
         program.args(tests.iter().map(|test| &test.name));
         match out {
             Some(guard) => program.env(VARIABLE, guard),

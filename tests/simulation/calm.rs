@@ -14,7 +14,8 @@ impl World {
     pub fn begin_calm(&mut self) {
         self.story.tell(self.now, 0, || "the faults are over".to_owned());
         // Until their operators have run `reshare` again, too few may have shares that fit.
-        if self.has(Trouble::Holders) || self.has_stale_share() {
+        // And nothing is to be signed after a hand-over.
+        if self.has(Trouble::Holders) || self.has_stale_share() || self.has(Trouble::HandOver) {
             self.done = true;
             return;
         }

@@ -230,7 +230,7 @@ impl World {
             self.after(took, Event::Keep { pid });
         }
         let failed = matches!(input, Input::AdoptionFailed);
-        let state_current = matches!(input, Input::StateCurrent(_));
+        let state_current = matches!(input, Input::Proven);
         self.story.tell(self.now, pid, || {
             format!("{} {what}", if failed { "could not keep" } else { "has kept" })
         });

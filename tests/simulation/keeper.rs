@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 
 use cosigner::protocol::SignedIncarnation;
-use cosigner::signing::{Input, StateCurrent};
+use cosigner::signing::Input;
 use cosigner::types::{ChainId, KeyId, MemberId};
 use cosigner::watermark::{BootRecord, BootRecordLock, BootRecordSlot, Record, Tag};
 
@@ -134,7 +134,7 @@ impl Keeper {
                     return None;
                 }
                 self.begin_witness(home, &tag, home.incarnations.seq, writer);
-                Some(Input::StateCurrent(StateCurrent::asserted()))
+                Some(Input::Proven)
             }
         }
     }

@@ -183,6 +183,9 @@ impl Plan {
         if !shape.is_whole() && cheat.is_none() && rng.chance(500) {
             return Self::with_other_holders(seed, shape, rng);
         }
+        if shape.n() > 1 && cheat.is_none() && rng.chance(60) {
+            return Self::with_hand_over(seed, shape, rng);
+        }
         let rates = Rates::draw(shape, &mut rng);
         let troubles = Trouble::draw(shape, cheat, &mut rng);
         let turns = troubles.contains(&Trouble::Turn);
@@ -254,6 +257,15 @@ impl Plan {
             active: rng.between(2000, 8000) * MS,
             skews: vec![10_000_000; usize::from(shape.n() + others)],
         }
+    }
+
+    /// A cluster that hands its key over, and lives long enough for several disks to go back.
+    fn with_hand_over(seed: u64, shape: Shape, rng: Rng) -> Self {
+        let mut plan = Self::with_other_holders(seed, shape, rng);
+        plan.troubles.retain(|it| ![Trouble::Holders, Trouble::LoseMachine].contains(it));
+        plan.troubles.push(Trouble::HandOver);
+        let skews = vec![10_000_000; shape.n().into()];
+        Self { shape, others: 0, skews, active: plan.active + 3 * SECOND, ..plan }
     }
 
     fn draw_cheat(shape: Shape, rng: &mut Rng) -> Option<(MemberId, Cheat)> {

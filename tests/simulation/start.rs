@@ -2,7 +2,6 @@
 //! with the real boot record and the real files.
 
 use std::cell::Cell;
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::{Arc, Mutex};
@@ -12,12 +11,13 @@ use cosigner::frost::HedgeSecret;
 use cosigner::protocol::SignedIncarnation;
 use cosigner::raft::Settled;
 use cosigner::signing::{
-    ChainKey, Engine, EngineOptions, Input, Start, Starting, StateCurrent, UnconfiguredChain,
+    ChainKey, DiskAtStart, Engine, EngineOptions, Holders, Input, Start, Starting, StateCurrent,
+    UnconfiguredChain,
 };
-use cosigner::types::{MemberId, Threshold, UnixMillis};
+use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::{
-    self, BootRecord, Fault, FileDisk, JumpLimit, Opened, Record, Stored, Tag, WatermarkFile,
-    Watermarked,
+    self, BootId, BootRecord, Fault, FileDisk, JumpLimit, Opened, Record, Stored, Tag,
+    WatermarkFile, Watermarked,
 };
 
 use super::disk::{Fates, SimulatedDisk};
@@ -63,41 +63,29 @@ pub enum NotBegun {
     Refused(String),
 }
 
-struct Found {
-    boot_record: Option<BootRecord>,
-    is_state_current: bool,
-    is_operator_trusted: bool,
-    lost: bool,
-}
-
 impl Beginning<'_> {
     pub fn begin(mut self) -> Result<Begun, NotBegun> {
         let refused = |why: watermark::FileError| NotBegun::Refused(why.to_string());
         let (key, shares) = self.chain_key()?;
         let opened = self.read(key.is_some()).map_err(refused)?;
-        let found = self.find(opened.as_ref())?;
-        let own = self.home.incarnations.own;
-        let (start, own) = if found.is_state_current {
-            (Start::StateCurrent(StateCurrent::asserted()), own)
-        } else {
-            if let Some(boot_record) = &found.boot_record {
-                boot_record.disown().unwrap();
-            }
-            let needed = self.needed(key.is_some());
-            let next = self.rng.incarnation(own.number + 1);
-            let Found { lost, is_operator_trusted, .. } = found;
-            match is_operator_trusted {
-                true => self.home.incarnations.begin_operator_trusted(next),
-                false => self.home.incarnations.begin(next),
+        let boot_record = BootRecord::open(self.boot_records, &owner(self.home.member)).ok();
+        let start = self.start(boot_record.as_ref(), opened.as_ref())?;
+        let is_state_current = matches!(start, Start::StateCurrent(_));
+        let mut own = self.home.incarnations.own;
+        if let Start::StateRecovery(must_ask) = start {
+            boot_record.iter().for_each(|it| it.disown().unwrap());
+            own = self.rng.incarnation(own.number + 1);
+            match must_ask.is_operator_trusted() {
+                true => self.home.incarnations.begin_operator_trusted(own),
+                false => self.home.incarnations.begin(own),
             }
             self.perhaps_die()?;
-            (Start::StateRecovery { needed, lost, is_operator_trusted }, next)
-        };
+        }
         let (writer, record, receipt) = self.open(opened, key.is_some()).map_err(refused)?;
         self.perhaps_die()?;
-        let mut keeper = Keeper::new(found.boot_record, self.home.member);
+        let mut keeper = Keeper::new(boot_record, self.home.member);
         let mut writer = writer;
-        if found.is_state_current {
+        if is_state_current {
             if self.is_alone() {
                 keeper.begin_witness(self.home, &Tag::NOBODYS, 0, &mut writer);
             } else {
@@ -131,7 +119,6 @@ impl Beginning<'_> {
             replica: Box::new(move |_, _| read.lock().unwrap().clone()),
         };
         let engine = Engine::new(options, rng, self.now, self.wall);
-        let is_state_current = found.is_state_current;
         Ok(Begun { engine, writer, keeper, replica, is_state_current, serves, shares })
     }
 
@@ -168,18 +155,13 @@ impl Beginning<'_> {
         }
     }
 
-    /// As `Found::start`: how many must answer.
-    fn needed(&self, serves: bool) -> usize {
+    /// As `startup_check::holders`.
+    fn holders(&self, serves: bool) -> Holders {
         let keys = &self.home.keys;
-        let (present, held) = (keys.cluster.signers(), keys.known().into_values());
-        let held = held.flat_map(|key| key.verifying_shares.into_keys());
-        let former = keys.unsettled.iter().flatten().copied();
-        let signers: BTreeSet<MemberId> =
-            present.iter().copied().chain(held).chain(former).collect();
-        match (keys.unsettled.is_none() || !serves) && signers == present {
-            true => Threshold::in_every_set(signers.len()),
-            false => signers.iter().filter(|member| **member != self.home.member).count(),
-        }
+        let held = keys.known().into_values().flat_map(|key| key.verifying_shares.into_keys());
+        let others = held.chain(keys.unsettled.iter().flatten().copied()).collect();
+        let is_unsettled = keys.unsettled.is_some() && serves;
+        Holders { me: self.home.member, present: keys.cluster.signers(), others, is_unsettled }
     }
 
     fn unconfigured(&self, serves: bool) -> Vec<UnconfiguredChain> {
@@ -197,31 +179,34 @@ impl Beginning<'_> {
     }
 
     /// As `Found::of`. Writes nothing.
-    fn find(&self, opened: Option<&Opened>) -> Result<Found, NotBegun> {
-        let boot_record = BootRecord::open(self.boot_records, &owner(self.home.member)).ok();
-        let incarnations = &self.home.incarnations;
+    fn start(
+        &self,
+        boot_record: Option<&BootRecord>,
+        opened: Option<&Opened>,
+    ) -> Result<Start, NotBegun> {
         if self.is_alone() {
-            let disk = self.home.sequences(0);
-            if let Some(why) =
-                boot_record.as_ref().and_then(|boot_record| boot_record.contradicts(&disk))
-            {
-                return Err(NotBegun::Refused(why.to_string()));
-            }
-            let (is_state_current, is_operator_trusted) = (true, false);
-            return Ok(Found { boot_record, is_state_current, is_operator_trusted, lost: false });
+            let seen = BootRecord::writes_in(self.boot_records).next().unwrap_or_default();
+            let alone = StateCurrent::alone(
+                [(chain(), &self.dealt.key.id)],
+                &seen,
+                &self.home.sequences(0),
+            );
+            return alone
+                .map(Start::StateCurrent)
+                .map_err(|lost| NotBegun::Refused(format!("{lost:?}")));
         }
-        let disk = self.home.sequences(incarnations.seq);
-        let lost = incarnations.lost || matches!(opened, Some(Opened::Damaged { .. }));
-        let proof = boot_record.as_ref().zip(incarnations.tag.as_ref());
-        let is_handed_over = match opened {
-            Some(Opened::Whole(file)) => file.record().elsewhere().is_some(),
-            _ => false,
+        let incarnations = &self.home.incarnations;
+        let disk = DiskAtStart {
+            boot: BootId::present().ok(),
+            here: boot_record.and_then(BootRecord::content),
+            tag: incarnations.tag,
+            writes: self.home.sequences(incarnations.seq),
+            is_lost: incarnations.lost || matches!(opened, Some(Opened::Damaged { .. })),
+            is_handed_over: matches!(opened, Some(Opened::Whole(file)) if file.record().elsewhere().is_some()),
+            is_vouched_for: incarnations.trusted,
+            ..DiskAtStart::default()
         };
-        let is_proven = proof.is_some_and(|(it, tag)| it.proves(tag, &disk).is_ok());
-        let is_vouched = !lost && is_proven && !is_handed_over;
-        let is_operator_trusted = is_vouched && incarnations.trusted;
-        let is_state_current = is_vouched && !is_operator_trusted;
-        Ok(Found { boot_record, is_state_current, is_operator_trusted, lost })
+        Ok(disk.start(&self.holders(self.home.keys.is_served || self.dealt.is_whole())))
     }
 
     /// As `ChainParts::add`: a whole file is written once more, a damaged one waits for state recovery.

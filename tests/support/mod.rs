@@ -29,6 +29,7 @@ pub mod secret;
 pub mod service;
 pub mod shape;
 pub mod softhsm;
+pub mod starts;
 pub mod states;
 pub mod story;
 pub mod votes;

@@ -3,9 +3,6 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use clap::ValueEnum;
-use clap::builder::PossibleValue;
-
 use crate::fs::read_text;
 use crate::home::{Home, TakenState, take_state};
 use crate::types::{ChainId, PublicKey};
@@ -55,25 +52,30 @@ pub(in crate::cli) struct Args {
     chain_id: Option<ChainId>,
     /// The program that wrote the files
     #[arg(long, value_name = "PROGRAM")]
-    from: Dialect,
+    from: Program,
     /// Its state files
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
 }
 
-impl ValueEnum for Dialect {
-    fn value_variants<'a>() -> &'a [Self] {
-        &[Self::CometBft, Self::Horcrux, Self::Tmkms, Self::CometKms, Self::Kms]
-    }
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Program {
+    Cometbft,
+    Horcrux,
+    Tmkms,
+    Cometkms,
+    Kms,
+}
 
-    fn to_possible_value(&self) -> Option<PossibleValue> {
-        Some(PossibleValue::new(match self {
-            Self::CometBft => "cometbft",
-            Self::Horcrux => "horcrux",
-            Self::Tmkms => "tmkms",
-            Self::CometKms => "cometkms",
-            Self::Kms => "kms",
-        }))
+impl From<Program> for Dialect {
+    fn from(program: Program) -> Self {
+        match program {
+            Program::Cometbft => Self::CometBft,
+            Program::Horcrux => Self::Horcrux,
+            Program::Tmkms => Self::Tmkms,
+            Program::Cometkms => Self::CometKms,
+            Program::Kms => Self::Kms,
+        }
     }
 }
 
@@ -83,7 +85,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let mut text = String::new();
     let mut marks = Vec::new();
     for path in &args.files {
-        let mark = read_state_file(path, args.from, chain, key, OTHERWISE)?;
+        let mark = read_state_file(path, args.from.into(), chain, key, OTHERWISE)?;
         // Writing to a String does not fail.
         let _ = writeln!(text, "{}: {}", path.display(), described(mark.as_ref()));
         marks.push(mark);

@@ -11,7 +11,7 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
         Some(("https", rest)) => (true, rest),
         Some(("http", rest)) => (false, rest),
         _ => {
-            return Err(ValueError(format!(
+            return Err(ValueError::new(format!(
                 "{url:?} is not a URL; write https://host, https://host:port, or http:// on this machine"
             )));
         }
@@ -19,13 +19,13 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
     let (authority, path) = rest.split_once('/').unwrap_or((rest, ""));
     if authority.contains('@') {
         // Not shown: there may be a password before the @.
-        return Err(ValueError(
+        return Err(ValueError::new(
             "expected a URL without a user (user@host); set `profile` to choose AWS credentials"
                 .to_owned(),
         ));
     }
     if authority.contains(['?', '#']) || path.contains(['?', '#']) {
-        return Err(ValueError(format!(
+        return Err(ValueError::new(format!(
             "{url:?} has a query or a fragment, which an endpoint cannot have; write https://host:port"
         )));
     }
@@ -40,7 +40,7 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
     if encrypted || host.loopback().is_some() {
         return Ok(());
     }
-    Err(ValueError(format!(
+    Err(ValueError::new(format!(
         "{url:?} is not encrypted and not on this machine: others on the network could see the signed requests and \
          answer in place of the KMS. Write https://, or a loopback address"
     )))

@@ -125,7 +125,7 @@ impl FromStr for Bech32Prefix {
         let fits = (1..=60).contains(&own.len()) && own.chars().all(plain);
         match fits && Hrp::parse(&format!("{own}valconspub")).is_ok() {
             true => Ok(Self(own.to_owned())),
-            false => Err(ValueError(format!(
+            false => Err(ValueError::new(format!(
                 "{text:?} is not a bech32 prefix; use 1 to 60 lower-case letters and digits, such as cosmos"
             ))),
         }

@@ -15,8 +15,8 @@ use crate::privval::{
     RawMessage, Vote, VoteKind,
 };
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Carried, Failure, Forward, Forwarded, Grant, Outcome,
-    RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
+    Answer, AnswerBody, ApprovalRequest, Carried, Forward, Forwarded, Grant, Outcome, RecoveryBody,
+    Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
 };
 use crate::protocol::{RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{
@@ -134,7 +134,7 @@ fn raw_messages() -> Vec<Message> {
         RawAnswerBody::Shares(vec![share(0), share(u32::MAX)]),
         RawAnswerBody::Refused("raw_bytes = \"off\"".into()),
     ];
-    bodies.extend(Failure::ALL.map(RawAnswerBody::Failed));
+    bodies.extend(crate::protocol::ALL_FAILURES.map(RawAnswerBody::Failed));
     let answer = |body| RawAnswer { session: SessionId([2; 16]), sets: vec![0, u32::MAX], body };
     let answers = bodies.into_iter().map(|body| Message::RawAnswer(answer(body)));
     orders.into_iter().chain(answers).collect()
@@ -251,7 +251,7 @@ fn every_message() -> Vec<Message> {
     let incarnation = Incarnation { number: 7, id: [3; 16] };
     bodies.push(AnswerBody::Grant(Grant { coordinator: id(15), content: [6; 32], incarnation }));
     bodies.extend(denials().into_iter().map(AnswerBody::Denied));
-    bodies.extend(Failure::ALL.map(AnswerBody::Failed));
+    bodies.extend(crate::protocol::ALL_FAILURES.map(AnswerBody::Failed));
     all.extend(
         bodies
             .into_iter()

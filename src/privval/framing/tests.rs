@@ -4,7 +4,7 @@ use std::task::{Context, Poll};
 use proptest::prelude::*;
 use tokio::io::{DuplexStream, duplex};
 
-use super::super::wire::delimited;
+use super::super::delimited;
 use super::*;
 
 fn reader(bytes: &[u8]) -> MessageReader<&[u8]> {

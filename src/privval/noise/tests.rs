@@ -1,12 +1,10 @@
 mod hostile;
-#[cfg(feature = "agreement")]
-mod libp2p;
 
 use tokio::io::{AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::super::delimited;
 use super::super::sealed::Seal as _;
-use super::super::wire::delimited;
 use super::super::{MAX_REQUEST_BYTES, MessageReader};
 use super::*;
 

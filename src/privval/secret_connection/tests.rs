@@ -1,14 +1,11 @@
-#[cfg(feature = "agreement")]
-mod cometbft;
 mod stream;
 
 use proptest::prelude::*;
 use prost::Message as _;
 use tokio::io::{AsyncWriteExt as _, DuplexStream, ReadHalf, WriteHalf, duplex, split};
 
-use super::super::fixtures::vote_request;
+use super::super::delimited;
 use super::super::sealed::Seal as _;
-use super::super::wire::delimited;
 use super::super::{MAX_REQUEST_BYTES, MessageReader, proto};
 use super::*;
 
@@ -36,9 +33,9 @@ async fn connected(capacity: usize) -> (Ends, Ends) {
 
 /// A vote request with an extension of so many bytes.
 fn request(extension_bytes: usize) -> proto::Message {
-    let mut request = vote_request();
-    request.vote.as_mut().unwrap().extension =
-        (0..extension_bytes).map(|position| position as u8).collect();
+    let extension = (0..extension_bytes).map(|position| position as u8).collect();
+    let vote = Some(proto::Vote { r#type: 2, height: 12345, extension, ..Default::default() });
+    let request = proto::SignVoteRequest { vote, ..Default::default() };
     proto::Message { sum: Some(proto::message::Sum::SignVoteRequest(request)) }
 }
 

@@ -10,6 +10,7 @@ use super::signing_session::{OpenGrants, measures_latency};
 use super::{Action, Content, Coordinator, Present, find};
 use crate::backend::{GrantSet, Granting, KeyFault};
 use crate::protocol::{ApprovalRequest, Grant, Misbehaviour, Outcome, SessionId};
+use crate::signing::verified;
 use crate::signing::verified::Made;
 use crate::types::{ChainId, MemberId};
 use crate::watermark::Watermarked;
@@ -187,7 +188,7 @@ impl Coordinator {
     /// The key has signed and its signatures are verified (I5). Every session that waits for
     /// exactly this content takes them. Returns whether there is one. If not, the signature of the
     /// vote is kept for a repeat.
-    pub(in crate::signing) fn key_signed(
+    pub(crate) fn key_signed(
         &mut self,
         chain: &ChainId,
         content: &Content,
@@ -212,7 +213,7 @@ impl Coordinator {
         let is_news = waited.is_empty() && known.is_none_or(|known| known < hrs);
         if let (true, Some(verified)) = (is_news, verified) {
             debug!(%chain, %hrs, "the key has signed after its request ended; keeping the signature for a repeat");
-            self.actions.push(Action::Settle(verified.settled(&key)));
+            self.actions.push(Action::Settle(verified::settled(&key, &verified)));
             self.learn(chain, verified.clone());
         }
         let is_claimed = !waited.is_empty();
@@ -224,7 +225,7 @@ impl Coordinator {
 
     /// The key has not signed: ends every session that waits for it. Another member is tried unless
     /// the request itself is at fault.
-    pub(in crate::signing) fn key_failed(
+    pub(crate) fn key_failed(
         &mut self,
         chain: &ChainId,
         content: &Content,

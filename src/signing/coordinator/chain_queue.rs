@@ -9,31 +9,32 @@ use super::signing_session::{SigningRequest, SigningSession};
 use crate::privval::{Fields, FieldsDiff};
 use crate::protocol::Report;
 use crate::raft::Settled;
-use crate::signing::key::ChainKey;
-use crate::signing::verified::Verified;
+use crate::signing::verified;
 use crate::types::MemberId;
+use cosigner_core::key::ChainKey;
+use cosigner_core::verified::Verified;
 
 /// Most requests of one chain that may wait at the coordinator, counted separately for its own
 /// validators and for each member that forwards. Further ones are refused as busy.
-pub(in crate::signing) const MOST_WAITING: usize = 64;
+pub(crate) const MOST_WAITING: usize = 64;
 
 /// The requests of one chain.
-pub(in crate::signing) struct ChainQueue {
-    pub(in crate::signing) key: Arc<ChainKey>,
+pub(crate) struct ChainQueue {
+    pub(crate) key: Arc<ChainKey>,
     /// The highest known signature. It was made here, forwarded, reported or replicated, and is
     /// always verified.
-    pub(in crate::signing) settled: Option<Verified>,
-    pub(in crate::signing) sessions: Vec<SigningSession>,
+    pub(crate) settled: Option<Verified>,
+    pub(crate) sessions: Vec<SigningSession>,
     /// Requests that wait for another session to end or for the recovery.
-    pub(in crate::signing) waiting: Vec<SigningRequest>,
-    pub(in crate::signing) recovery: Recovery,
+    pub(crate) waiting: Vec<SigningRequest>,
+    pub(crate) recovery: Recovery,
     /// Members that said on their present link that they do not serve this chain. Signing sets
     /// leave them out.
-    pub(in crate::signing) absent: BTreeSet<MemberId>,
+    pub(crate) absent: BTreeSet<MemberId>,
     /// Those of them that have other shares of the key than this member.
-    pub(in crate::signing) have_other_shares: BTreeSet<MemberId>,
+    pub(crate) have_other_shares: BTreeSet<MemberId>,
     /// Since when members have told that they give none of the shares of this one. A change takes them a moment.
-    pub(in crate::signing) tell_other_shares: BTreeMap<MemberId, Instant>,
+    pub(crate) tell_other_shares: BTreeMap<MemberId, Instant>,
     /// The fields that each member last agreed to sign. They are hints: they supply bytes to sign
     /// and never cause a denial.
     hints: BTreeMap<MemberId, Fields>,
@@ -41,17 +42,17 @@ pub(in crate::signing) struct ChainQueue {
 
 /// A member has reported a signature that does not verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::signing) struct WrongSignature;
+pub(crate) struct WrongSignature;
 
 /// Progress in asking the other members for their watermarks since the last change of leadership.
-pub(in crate::signing) struct Recovery {
+pub(crate) struct Recovery {
     /// The change of leadership that it belongs to.
-    pub(in crate::signing) epoch: Option<u64>,
-    pub(in crate::signing) answered: BTreeSet<MemberId>,
+    pub(crate) epoch: Option<u64>,
+    pub(crate) answered: BTreeSet<MemberId>,
 }
 
 /// What to do with a request.
-pub(in crate::signing) enum NextStep {
+pub(crate) enum NextStep {
     /// Answer the request with this signature.
     Repeat(SigningRequest, Verified),
     /// Sign only the extension, because the vote is already signed.
@@ -65,7 +66,7 @@ pub(in crate::signing) enum NextStep {
 }
 
 impl ChainQueue {
-    pub(in crate::signing) const fn new(key: Arc<ChainKey>) -> Self {
+    pub(crate) const fn new(key: Arc<ChainKey>) -> Self {
         Self {
             key,
             settled: None,
@@ -80,7 +81,7 @@ impl ChainQueue {
     }
 
     /// The highest signature, if it answers a request for these fields.
-    pub(in crate::signing) fn repeat_of(&self, fields: &Fields) -> Option<&Verified> {
+    pub(crate) fn repeat_of(&self, fields: &Fields) -> Option<&Verified> {
         let settled = self.settled.as_ref()?;
         let is_same = settled.fields().hrs() == fields.hrs() && settled.answers(fields).is_some();
         is_same.then_some(settled)
@@ -88,7 +89,7 @@ impl ChainQueue {
 
     /// Decides what to do with a request: repeat a signature, else join an open session, else begin
     /// a new one.
-    pub(in crate::signing) fn sort(&mut self, request: SigningRequest, epoch: u64) -> NextStep {
+    pub(crate) fn sort(&mut self, request: SigningRequest, epoch: u64) -> NextStep {
         if let Some(settled) = self.repeat_of(&request.fields).cloned() {
             return match request.extension {
                 None => NextStep::Repeat(request, settled),
@@ -141,20 +142,20 @@ impl ChainQueue {
 
     /// Whether this member's shares are former ones: too few others have them, and some have others. Another member
     /// must coordinate.
-    pub(in crate::signing) fn has_former_shares(&self) -> bool {
+    pub(crate) fn has_former_shares(&self) -> bool {
         let alike = self.key.members.difference(&self.absent).count();
         !self.have_other_shares.is_empty() && alike < usize::from(self.key.threshold.t())
     }
 
     /// Whether n − t + 1 members, this one included, have reported their watermarks.
-    pub(in crate::signing) fn is_recovered(&self, epoch: u64) -> bool {
+    pub(crate) fn is_recovered(&self, epoch: u64) -> bool {
         let needed = usize::from(self.key.threshold.intersecting());
         self.recovery.epoch == Some(epoch) && self.recovery.answered.len() >= needed
     }
 
     /// Starts the recovery that a change of leadership requires. `false` if it is under way or
     /// done.
-    pub(in crate::signing) fn begin_recovery(&mut self, epoch: u64, me: MemberId) -> bool {
+    pub(crate) fn begin_recovery(&mut self, epoch: u64, me: MemberId) -> bool {
         if self.recovery.epoch == Some(epoch) {
             return false;
         }
@@ -169,7 +170,7 @@ impl ChainQueue {
     /// # Errors
     /// [`WrongSignature`] if the signature does not verify. The report then only counts as an
     /// answer.
-    pub(in crate::signing) fn report(
+    pub(crate) fn report(
         &mut self,
         member: MemberId,
         report: Report,
@@ -185,7 +186,7 @@ impl ChainQueue {
         let mut learnt = None;
         if let Some(signature) = signature {
             let verified = Verified::check(&self.key, &fields, &signature).ok_or(WrongSignature)?;
-            learnt = Some(verified.settled(&self.key));
+            learnt = Some(verified::settled(&self.key, &verified));
             self.learn(verified);
         }
         if is_recovering {
@@ -196,7 +197,7 @@ impl ChainQueue {
 
     /// Keeps the highest signature. Of two at one H/R/S it keeps the first, so that repeats stay
     /// identical.
-    pub(in crate::signing) fn learn(&mut self, verified: Verified) {
+    pub(crate) fn learn(&mut self, verified: Verified) {
         let known = self.settled.as_ref().map(|settled| settled.fields().hrs());
         if known.is_none_or(|known| known < verified.fields().hrs()) {
             self.settled = Some(verified);
@@ -205,11 +206,7 @@ impl ChainQueue {
 
     /// The fields to sign for a request. If this node or others have already agreed to the same
     /// vote with another timestamp, their fields are used, as in the FilePV of CometBFT.
-    pub(in crate::signing) fn fields_to_sign(
-        &self,
-        asked: &Fields,
-        recorded: Option<&Fields>,
-    ) -> Fields {
+    pub(crate) fn fields_to_sign(&self, asked: &Fields, recorded: Option<&Fields>) -> Fields {
         let mut begun = recorded.into_iter().chain(self.hints.values());
         let same = begun.find(|begun| {
             let is_vote = matches!(asked, Fields::Vote(_));
@@ -218,7 +215,7 @@ impl ChainQueue {
         same.unwrap_or(asked).clone()
     }
 
-    pub(in crate::signing) fn next_timer(&self) -> Option<Instant> {
+    pub(crate) fn next_timer(&self) -> Option<Instant> {
         let requests =
             self.sessions.iter().flat_map(|session| &session.requests).chain(&self.waiting);
         let deadlines = requests.map(|request| request.deadline);

@@ -4,16 +4,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
+use super::commitments::{Commitments, Decoded, Seen};
 use super::penalty::Penalty;
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{Misbehaviour, Signer, SigningSet};
 use crate::signing::latency_estimator::LatencyEstimator;
-use crate::signing::participant::nonce_pool::{Commitments, Decoded, Seen};
 use crate::types::{Incarnation, MemberId};
 
 /// A member becomes suspect if an answer takes longer than this and longer than nearly all its
 /// others.
-pub(in crate::signing) const SUSPICIOUS: Duration = Duration::from_millis(50);
+pub(crate) const SUSPICIOUS: Duration = Duration::from_millis(50);
 /// A leader's disk counts as slow if its own answers take at least this long while others are not
 /// suspect,
 const SLOW_DISK: Duration = Duration::from_millis(150);
@@ -25,7 +25,7 @@ const HANGS_AFTER: Duration = Duration::from_secs(1);
 const SUSPICION: Duration = Duration::from_secs(2);
 
 /// All members as the coordinator of this node sees them, itself included.
-pub(in crate::signing) struct MemberTable {
+pub(crate) struct MemberTable {
     me: MemberId,
     entries: BTreeMap<MemberId, Entry>,
     seen: Seen,
@@ -53,21 +53,21 @@ struct Entry {
 }
 
 /// What a new signing set requires.
-pub(in crate::signing) struct Wanted<'a> {
+pub(crate) struct Wanted<'a> {
     /// Signers in a set.
-    pub(in crate::signing) signers: usize,
+    pub(crate) signers: usize,
     /// Nonces that each signer spends.
-    pub(in crate::signing) nonces: usize,
+    pub(crate) nonces: usize,
     /// Members that have a share.
-    pub(in crate::signing) holders: &'a BTreeSet<MemberId>,
+    pub(crate) holders: &'a BTreeSet<MemberId>,
     /// Members that can no longer take part.
-    pub(in crate::signing) excluded: &'a BTreeSet<MemberId>,
+    pub(crate) excluded: &'a BTreeSet<MemberId>,
     /// Members that were asked and have not answered in time.
-    pub(in crate::signing) late: &'a BTreeSet<MemberId>,
+    pub(crate) late: &'a BTreeSet<MemberId>,
 }
 
 impl MemberTable {
-    pub(in crate::signing) fn new(
+    pub(crate) fn new(
         me: MemberId,
         incarnation: Incarnation,
         members: &BTreeSet<MemberId>,
@@ -79,7 +79,7 @@ impl MemberTable {
     }
 
     /// Members have joined or left.
-    pub(in crate::signing) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
+    pub(crate) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
         self.entries.retain(|member, _| members.contains(member));
         for &member in members {
             self.entries.entry(member).or_insert_with(|| Entry::new(None));
@@ -87,15 +87,15 @@ impl MemberTable {
     }
 
     /// Takes the misbehaviour found since the last call.
-    pub(in crate::signing) fn take_faults(&mut self) -> Vec<(MemberId, Misbehaviour)> {
+    pub(crate) fn take_faults(&mut self) -> Vec<(MemberId, Misbehaviour)> {
         std::mem::take(&mut self.faults)
     }
 
-    pub(in crate::signing) const fn me(&self) -> MemberId {
+    pub(crate) const fn me(&self) -> MemberId {
         self.me
     }
 
-    pub(in crate::signing) fn up(&mut self, member: MemberId, incarnation: Incarnation) {
+    pub(crate) fn up(&mut self, member: MemberId, incarnation: Incarnation) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.incarnation = Some(incarnation);
             // The member counts as recovering until it reports a proven disk. Requests before that
@@ -109,13 +109,13 @@ impl MemberTable {
     }
 
     /// A message from the member has arrived.
-    pub(in crate::signing) fn heard(&mut self, member: MemberId) {
+    pub(crate) fn heard(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.silent_since = None;
         }
     }
 
-    pub(in crate::signing) fn down(&mut self, member: MemberId) {
+    pub(crate) fn down(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.incarnation = None;
             entry.commitments.clear();
@@ -123,7 +123,7 @@ impl MemberTable {
     }
 
     /// Takes what a reachable member, or this one, reports of itself.
-    pub(in crate::signing) fn present(
+    pub(crate) fn present(
         &mut self,
         member: MemberId,
         incarnation: Incarnation,
@@ -142,32 +142,28 @@ impl MemberTable {
     }
 
     /// A member has begun an incarnation. A process that answers as an earlier one is left out.
-    pub(in crate::signing) fn begun(&mut self, member: MemberId, incarnation: Incarnation) {
+    pub(crate) fn begun(&mut self, member: MemberId, incarnation: Incarnation) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.begun_elsewhere = entry.begun_elsewhere.max(Some(incarnation));
         }
     }
 
     /// Whether the process that a reachable member runs is superseded.
-    pub(in crate::signing) fn is_superseded(&self, member: MemberId) -> bool {
+    pub(crate) fn is_superseded(&self, member: MemberId) -> bool {
         self.entries.get(&member).is_some_and(Entry::is_superseded)
     }
 
-    pub(in crate::signing) fn incarnation(&self, member: MemberId) -> Option<Incarnation> {
+    pub(crate) fn incarnation(&self, member: MemberId) -> Option<Incarnation> {
         self.entries.get(&member)?.incarnation
     }
 
     /// All members that can be asked now, this one included.
-    pub(in crate::signing) fn reachable(&self) -> BTreeMap<MemberId, Incarnation> {
+    pub(crate) fn reachable(&self) -> BTreeMap<MemberId, Incarnation> {
         let able = self.entries.iter().filter_map(|(&id, entry)| Some((id, entry.able()?)));
         able.collect()
     }
 
-    pub(in crate::signing) fn push_raw(
-        &mut self,
-        member: MemberId,
-        commitments: Vec<RawCommitment>,
-    ) {
+    pub(crate) fn push_raw(&mut self, member: MemberId, commitments: Vec<RawCommitment>) {
         let Some(entry) = self.entries.get_mut(&member) else { return };
         let pushed = entry.commitments.push_raw(commitments, &mut self.seen);
         entry.shortage_reported = false;
@@ -179,7 +175,7 @@ impl MemberTable {
         }
     }
 
-    pub(in crate::signing) fn push_own(&mut self, commitments: Vec<NonceCommitment>) {
+    pub(crate) fn push_own(&mut self, commitments: Vec<NonceCommitment>) {
         if let Some(entry) = self.entries.get_mut(&self.me) {
             entry.shortage_reported = false;
             for commitment in commitments {
@@ -189,7 +185,7 @@ impl MemberTable {
     }
 
     /// Decodes one waiting commitment; `false` if there is none.
-    pub(in crate::signing) fn decode_one(&mut self, now: Instant) -> bool {
+    pub(crate) fn decode_one(&mut self, now: Instant) -> bool {
         for (&member, entry) in &mut self.entries {
             match entry.commitments.decode_one() {
                 Decoded::Nothing => {}
@@ -216,12 +212,12 @@ impl MemberTable {
         decoded == Decoded::One
     }
 
-    pub(in crate::signing) fn take(&mut self, member: MemberId) -> Option<NonceCommitment> {
+    pub(crate) fn take(&mut self, member: MemberId) -> Option<NonceCommitment> {
         self.entries.get_mut(&member)?.commitments.take()
     }
 
     /// Drops the commitments of a member that no longer knows its nonces.
-    pub(in crate::signing) fn forget_commitments(&mut self, member: MemberId) {
+    pub(crate) fn forget_commitments(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.commitments.clear();
             entry.shortage_reported = false;
@@ -229,12 +225,12 @@ impl MemberTable {
     }
 
     /// The number of commitments held of the reachable member with the fewest.
-    pub(in crate::signing) fn fewest_commitments(&self) -> usize {
+    pub(crate) fn fewest_commitments(&self) -> usize {
         let reachable = self.entries.values().filter(|entry| entry.able().is_some());
         reachable.map(|entry| entry.commitments.len()).min().unwrap_or(0)
     }
 
-    pub(in crate::signing) fn sample(&mut self, member: MemberId, took: Duration, now: Instant) {
+    pub(crate) fn sample(&mut self, member: MemberId, took: Duration, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
             // A member that is always far away is not suspect for that reason.
             let usual = entry.latency.usually_within().unwrap_or_default();
@@ -246,7 +242,7 @@ impl MemberTable {
     }
 
     /// A member has not answered in time.
-    pub(in crate::signing) fn suspect(&mut self, member: MemberId, now: Instant) {
+    pub(crate) fn suspect(&mut self, member: MemberId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.suspect_until = Some(now + SUSPICION);
             entry.silent_since.get_or_insert(now);
@@ -254,7 +250,7 @@ impl MemberTable {
     }
 
     /// A member has cheated. Honest members are asked before it, for longer each time.
-    pub(in crate::signing) fn penalise(&mut self, member: MemberId, now: Instant) {
+    pub(crate) fn penalise(&mut self, member: MemberId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.penalty.penalise(now);
         }
@@ -262,7 +258,7 @@ impl MemberTable {
 
     /// A member has refused what others signed. One that does so every time is asked last for a
     /// while, even if it is the fastest.
-    pub(in crate::signing) fn refused(&mut self, member: MemberId, now: Instant) {
+    pub(crate) fn refused(&mut self, member: MemberId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member)
             && entry.penalty.refused()
         {
@@ -271,19 +267,19 @@ impl MemberTable {
     }
 
     /// A member's share is part of a signature.
-    pub(in crate::signing) fn gave(&mut self, member: MemberId) {
+    pub(crate) fn gave(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.penalty.gave();
         }
     }
 
-    pub(in crate::signing) fn is_suspect(&self, member: MemberId, now: Instant) -> bool {
+    pub(crate) fn is_suspect(&self, member: MemberId, now: Instant) -> bool {
         self.entries.get(&member).is_some_and(|entry| entry.is_suspect(now))
     }
 
     /// Whether the disk of this node is slow: its answers stay slow while another available member
     /// is fast.
-    pub(in crate::signing) fn has_slow_disk(&self, now: Instant) -> bool {
+    pub(crate) fn has_slow_disk(&self, now: Instant) -> bool {
         let Some(own) = self.entries.get(&self.me) else { return false };
         let mut others = self.entries.iter().filter(|&(&member, entry)| {
             let is_slow = entry.is_suspect(now) || entry.latency.is_known_to_take(SUSPICIOUS, now);
@@ -296,18 +292,14 @@ impl MemberTable {
     }
 
     /// How long a signing set of these members may take before another is opened.
-    pub(in crate::signing) fn timeout(&self, members: &BTreeSet<MemberId>) -> Duration {
+    pub(crate) fn timeout(&self, members: &BTreeSet<MemberId>) -> Duration {
         let timeout = members.iter().filter_map(|member| self.entries.get(member));
         timeout.map(|entry| entry.latency.timeout()).max().unwrap_or_default()
     }
 
     /// The members of the best signing set that can be opened now. Members rank in this order: not
     /// late, not penalised, not suspect, this node unless its disk is slow, then the fastest.
-    pub(in crate::signing) fn choose(
-        &self,
-        wanted: &Wanted<'_>,
-        now: Instant,
-    ) -> Option<BTreeSet<MemberId>> {
+    pub(crate) fn choose(&self, wanted: &Wanted<'_>, now: Instant) -> Option<BTreeSet<MemberId>> {
         let able = self.entries.iter().filter(|(member, entry)| {
             entry.able().is_some()
                 && wanted.holders.contains(member)
@@ -333,7 +325,7 @@ impl MemberTable {
 
     /// As [`Self::choose`], and decodes `spent` commitments of each member. `None` also if a set of
     /// exactly these members is open, because another would wait as long.
-    pub(in crate::signing) fn choose_ready(
+    pub(crate) fn choose_ready(
         &mut self,
         wanted: &Wanted<'_>,
         spent: usize,
@@ -355,7 +347,7 @@ impl MemberTable {
 
     /// The signing set of these commitments for the request, with the present incarnation of each
     /// member.
-    pub(in crate::signing) fn signing_set(
+    pub(crate) fn signing_set(
         &self,
         id: u32,
         commitments: &BTreeMap<MemberId, NonceCommitment>,
@@ -368,7 +360,7 @@ impl MemberTable {
     }
 
     /// Reachable members with fewer than `nonces` commitments that were not asked for more yet.
-    pub(in crate::signing) fn short_of(&mut self, nonces: usize) -> Vec<MemberId> {
+    pub(crate) fn short_of(&mut self, nonces: usize) -> Vec<MemberId> {
         let short = self.entries.iter_mut().filter(|(_, entry)| {
             entry.able().is_some() && entry.commitments.len() < nonces && !entry.shortage_reported
         });

@@ -8,31 +8,31 @@ use std::time::Instant;
 
 use super::member_table::{MemberTable, Wanted};
 use crate::frost::{FrostError, NonceCommitment, RawCommitment, RawShare, SigningPackage};
-use crate::signing::key::ChainKey;
 use crate::types::MemberId;
+use cosigner_core::key::ChainKey;
 
 /// The signing sets of a session. `P` names what one of its signatures covers.
-pub(in crate::signing) struct OpenSets<P> {
+pub(crate) struct OpenSets<P> {
     sets: Vec<OpenSet<P>>,
     next_round: u32,
 }
 
 /// A signing set that waits for shares.
-pub(in crate::signing) struct OpenSet<P> {
-    pub(in crate::signing) members: BTreeSet<MemberId>,
+pub(crate) struct OpenSet<P> {
+    pub(crate) members: BTreeSet<MemberId>,
     answered: BTreeSet<MemberId>,
-    pub(in crate::signing) rounds: Vec<Round<P>>,
+    pub(crate) rounds: Vec<Round<P>>,
     /// A member refused, failed or cheated: this set cannot complete.
     dead: bool,
 }
 
 /// One FROST signature: one message and one nonce commitment of each signer.
-pub(in crate::signing) struct Round<P> {
-    pub(in crate::signing) id: u32,
-    pub(in crate::signing) part: P,
+pub(crate) struct Round<P> {
+    pub(crate) id: u32,
+    pub(crate) part: P,
     /// The package is computed beside the engine and arrives through [`OpenSets::prepared`].
-    pub(in crate::signing) awaits_package: bool,
-    pub(in crate::signing) commitments: BTreeMap<MemberId, NonceCommitment>,
+    pub(crate) awaits_package: bool,
+    pub(crate) commitments: BTreeMap<MemberId, NonceCommitment>,
     package: Option<SigningPackage>,
     shares: BTreeMap<MemberId, RawShare>,
 }
@@ -46,7 +46,7 @@ impl<P> Default for OpenSets<P> {
 impl<P> OpenSets<P> {
     /// Opens the best possible set, with a round for each part, and returns its index. `None` if too
     /// few members are able, or if a set of the same members is open.
-    pub(in crate::signing) fn open(
+    pub(crate) fn open(
         &mut self,
         member_table: &mut MemberTable,
         wanted: &Wanted<'_>,
@@ -76,11 +76,11 @@ impl<P> OpenSets<P> {
         self.sets.len().checked_sub(1)
     }
 
-    pub(in crate::signing) fn get(&self, index: usize) -> Option<&OpenSet<P>> {
+    pub(crate) fn get(&self, index: usize) -> Option<&OpenSet<P>> {
         self.sets.get(index)
     }
 
-    pub(in crate::signing) fn get_mut(&mut self, index: usize) -> Option<&mut OpenSet<P>> {
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut OpenSet<P>> {
         self.sets.get_mut(index)
     }
 
@@ -89,36 +89,36 @@ impl<P> OpenSets<P> {
     }
 
     /// Whether a set can still complete.
-    pub(in crate::signing) fn has_live(&self) -> bool {
+    pub(crate) fn has_live(&self) -> bool {
         self.live().next().is_some()
     }
 
     /// Members that were asked in live sets.
-    pub(in crate::signing) fn asked_members(&self) -> impl Iterator<Item = MemberId> {
+    pub(crate) fn asked_members(&self) -> impl Iterator<Item = MemberId> {
         self.live().flat_map(|set| &set.members).copied()
     }
 
     /// Members of live sets that have not answered.
-    pub(in crate::signing) fn late(&self) -> BTreeSet<MemberId> {
+    pub(crate) fn late(&self) -> BTreeSet<MemberId> {
         self.live().flat_map(|set| set.members.difference(&set.answered)).copied().collect()
     }
 
     /// Whether the member was asked in any set.
-    pub(in crate::signing) fn asked(&self, member: MemberId) -> bool {
+    pub(crate) fn asked(&self, member: MemberId) -> bool {
         self.sets.iter().any(|set| set.members.contains(&member))
     }
 
     /// Whether the member was asked for a share of this round.
-    pub(in crate::signing) fn asked_in(&self, member: MemberId, round: u32) -> bool {
+    pub(crate) fn asked_in(&self, member: MemberId, round: u32) -> bool {
         self.round(round).is_some_and(|round| round.commitments.contains_key(&member))
     }
 
-    pub(in crate::signing) fn round(&self, id: u32) -> Option<&Round<P>> {
+    pub(crate) fn round(&self, id: u32) -> Option<&Round<P>> {
         self.sets.iter().flat_map(|set| &set.rounds).find(|round| round.id == id)
     }
 
     /// A decoded commitment of one of the sets.
-    pub(in crate::signing) fn known(&self, raw: &RawCommitment) -> Option<NonceCommitment> {
+    pub(crate) fn known(&self, raw: &RawCommitment) -> Option<NonceCommitment> {
         let rounds = self.sets.iter().flat_map(|set| &set.rounds);
         let mut commitments = rounds.flat_map(|round| round.commitments.values());
         commitments.find(|commitment| commitment.raw() == *raw).cloned()
@@ -126,7 +126,7 @@ impl<P> OpenSets<P> {
 
     /// Ends the sets of the member with these rounds, or all its sets if no round is named. `false`
     /// if there are none.
-    pub(in crate::signing) fn end(&mut self, member: MemberId, rounds: &[u32]) -> bool {
+    pub(crate) fn end(&mut self, member: MemberId, rounds: &[u32]) -> bool {
         let mut was_asked = false;
         for set in self.sets.iter_mut().filter(|set| set.members.contains(&member)) {
             if rounds.is_empty() || set.rounds.iter().any(|round| rounds.contains(&round.id)) {
@@ -139,7 +139,7 @@ impl<P> OpenSets<P> {
     }
 
     /// Takes one share that was asked for. This node's own share brings the round's package.
-    pub(in crate::signing) fn take_share(
+    pub(crate) fn take_share(
         &mut self,
         member: MemberId,
         round: u32,
@@ -164,7 +164,7 @@ impl<P> OpenSets<P> {
     }
 
     /// Takes a package that was computed beside the engine.
-    pub(in crate::signing) fn prepared(&mut self, round: u32, package: SigningPackage) {
+    pub(crate) fn prepared(&mut self, round: u32, package: SigningPackage) {
         let mut rounds = self.sets.iter_mut().flat_map(|set| &mut set.rounds);
         if let Some(round) = rounds.find(|it| it.id == round) {
             round.package = Some(package);
@@ -174,18 +174,20 @@ impl<P> OpenSets<P> {
     /// Aggregates a round if its shares and its package are complete. I5: `frost` returns the
     /// aggregate only after it verified over the message. If it does not, the set has failed, and the
     /// error names the members whose shares are invalid.
-    pub(in crate::signing) fn aggregate<'m>(
+    pub(crate) fn aggregate<'m, S>(
         &mut self,
         round: u32,
         key: &ChainKey,
         message: impl FnOnce() -> Option<Cow<'m, [u8]>>,
-    ) -> Result<Option<[u8; 64]>, FrostError> {
+        add_up: impl FnOnce(&SigningPackage, &BTreeMap<MemberId, RawShare>) -> Result<S, FrostError>,
+    ) -> Result<Option<S>, FrostError> {
         for set in &mut self.sets {
             let Some(round) = set.rounds.iter_mut().find(|it| it.id == round) else { continue };
             if !round.is_ready() {
                 return Ok(None);
             }
-            let aggregate = round.aggregate(key, message);
+            let aggregate =
+                round.make_package(key, message).and_then(|it| add_up(&it, &round.shares));
             if aggregate.is_err() {
                 set.dead = true;
                 // The same shares, sent again, must not cost another aggregation.
@@ -204,21 +206,15 @@ impl<P> Round<P> {
             && (self.package.is_some() || !self.awaits_package)
     }
 
-    fn aggregate<'m>(
+    /// Takes the package out, or computes it.
+    fn make_package<'m>(
         &mut self,
         key: &ChainKey,
         message: impl FnOnce() -> Option<Cow<'m, [u8]>>,
-    ) -> Result<[u8; 64], FrostError> {
-        let split = key.split.as_ref().ok_or(FrostError::NoSigners)?;
-        let package = match self.package.take() {
-            Some(package) => package,
-            None => {
-                let message = message().ok_or(FrostError::NoSigners)?;
-                SigningPackage::new(&split.verifying_key, &self.commitments, &message)?
-            }
-        };
-        let aggregate = package.aggregate(&self.shares, &split.verifying_shares);
-        self.package = Some(package);
-        aggregate
+    ) -> Result<SigningPackage, FrostError> {
+        match self.package.take() {
+            Some(package) => Ok(package),
+            None => key.package(&self.commitments, &message().ok_or(FrostError::NoSigners)?),
+        }
     }
 }

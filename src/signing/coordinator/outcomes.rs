@@ -7,12 +7,13 @@ use super::signing_session::{SigningRequest, SigningSession};
 use super::{Action, Coordinator, Origin, Present, find};
 use crate::protocol::{Misbehaviour, Outcome, SessionId, Signed};
 use crate::signing::request_trace::RequestTrace;
-use crate::signing::verified::Verified;
+use crate::signing::verified;
 use crate::types::{ChainId, MemberId};
+use cosigner_core::verified::Verified;
 
 impl Coordinator {
     /// Denies the request if this member's own rule, or more than n − t cosigners, have denied it.
-    pub(in crate::signing) fn deny_if_refused(
+    pub(crate) fn deny_if_refused(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -33,7 +34,7 @@ impl Coordinator {
         self.resume_waiting(chain, present);
     }
 
-    pub(in crate::signing) fn settle_if_complete(
+    pub(crate) fn settle_if_complete(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -62,7 +63,7 @@ impl Coordinator {
             self.finish(request.origin, outcome, session.trace.clone());
         }
         if !session.is_repeat {
-            self.actions.push(Action::Settle(vote.settled(&session.key)));
+            self.actions.push(Action::Settle(verified::settled(&session.key, &vote)));
         }
         self.actions.push(Action::Count(Box::new(session.into_trace())));
         self.learn(chain, vote);
@@ -70,7 +71,7 @@ impl Coordinator {
     }
 
     /// Answers a request without extension with the known signature.
-    pub(in crate::signing) fn repeat(
+    pub(crate) fn repeat(
         &mut self,
         chain: &ChainId,
         request: &SigningRequest,
@@ -84,7 +85,7 @@ impl Coordinator {
         self.finish(request.origin, Outcome::Repeated(signed), trace);
     }
 
-    pub(in crate::signing) fn resume_waiting(&mut self, chain: &ChainId, present: Present<'_>) {
+    pub(crate) fn resume_waiting(&mut self, chain: &ChainId, present: Present<'_>) {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
         if !queue.is_recovered(self.epoch) {
             return;
@@ -94,7 +95,7 @@ impl Coordinator {
         }
     }
 
-    pub(in crate::signing) fn expire(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
+    pub(crate) fn expire(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
         let expired: Vec<SigningRequest> =
             session.requests.extract_if(.., |request| request.deadline <= now).collect();
@@ -109,7 +110,7 @@ impl Coordinator {
         }
     }
 
-    pub(in crate::signing) fn expire_waiting(&mut self, chain: &ChainId, now: Instant) {
+    pub(crate) fn expire_waiting(&mut self, chain: &ChainId, now: Instant) {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
         let expired: Vec<SigningRequest> =
             queue.waiting.extract_if(.., |request| request.deadline <= now).collect();
@@ -123,25 +124,20 @@ impl Coordinator {
     }
 
     /// Ends all requests of a session with the same outcome.
-    pub(in crate::signing) fn finish_all(&mut self, session: SigningSession, outcome: &Outcome) {
+    pub(crate) fn finish_all(&mut self, session: SigningSession, outcome: &Outcome) {
         for request in &session.requests {
             self.finish(request.origin, outcome.clone(), session.trace.clone());
         }
         self.actions.push(Action::Count(Box::new(session.into_trace())));
     }
 
-    pub(in crate::signing) fn finish(
-        &mut self,
-        origin: Origin,
-        outcome: Outcome,
-        trace: RequestTrace,
-    ) {
+    pub(crate) fn finish(&mut self, origin: Origin, outcome: Outcome, trace: RequestTrace) {
         self.actions.push(Action::Finish { origin, outcome, trace: Box::new(trace) });
     }
 
     /// Opens further signing sets where the open ones are late, and ends requests whose deadline
     /// has passed.
-    pub(in crate::signing) fn timer(&mut self, present: Present<'_>) {
+    pub(crate) fn timer(&mut self, present: Present<'_>) {
         let now = present.now;
         for (chain, id) in self.sessions() {
             self.expire(&chain, id, now);
@@ -173,7 +169,7 @@ impl Coordinator {
     }
 
     /// When [`Self::timer`] wants to be called next.
-    pub(in crate::signing) fn next_timer(&self) -> Option<Instant> {
+    pub(crate) fn next_timer(&self) -> Option<Instant> {
         self.chain_queues
             .values()
             .filter_map(ChainQueue::next_timer)

@@ -13,7 +13,7 @@ const MOST_REFUSALS: u32 = 3;
 
 /// The record of one member. Penalties survive reconnects.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::signing) struct Penalty {
+pub(crate) struct Penalty {
     penalised_until: Option<Instant>,
     times: u32,
     refusals: u32,
@@ -21,7 +21,7 @@ pub(in crate::signing) struct Penalty {
 
 impl Penalty {
     /// The member has cheated. Further cases during a penalty count as the same one.
-    pub(in crate::signing) fn penalise(&mut self, now: Instant) {
+    pub(crate) fn penalise(&mut self, now: Instant) {
         if self.is_penalised(now) {
             return;
         }
@@ -35,18 +35,18 @@ impl Penalty {
         self.times = self.times.saturating_add(1);
     }
 
-    pub(in crate::signing) fn is_penalised(&self, now: Instant) -> bool {
+    pub(crate) fn is_penalised(&self, now: Instant) -> bool {
         self.penalised_until.is_some_and(|until| until > now)
     }
 
     /// The member has refused what others signed. `true` if it keeps doing so.
-    pub(in crate::signing) const fn refused(&mut self) -> bool {
+    pub(crate) const fn refused(&mut self) -> bool {
         self.refusals = self.refusals.saturating_add(1);
         self.refusals >= MOST_REFUSALS
     }
 
     /// The member has given a valid share.
-    pub(in crate::signing) const fn gave(&mut self) {
+    pub(crate) const fn gave(&mut self) {
         self.refusals = 0;
     }
 }

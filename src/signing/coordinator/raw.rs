@@ -16,8 +16,8 @@ use crate::backend::KeyFault;
 use crate::protocol::{
     Failure, Misbehaviour, RawAnswer, RawAnswerBody, RawShareRequest, SessionId, SigningSet,
 };
-use crate::signing::participant::nonce_pool::POOL_TARGET;
 use crate::types::{Line, LineLimit, MemberId, Signature};
+use cosigner_core::participant::POOL_TARGET;
 
 /// Most requests of one chain that are signed at a time. Further ones are answered "ask again".
 const MOST_AT_A_TIME: usize = 4;
@@ -39,11 +39,7 @@ const KEPT_FOR_VOTES: usize = POOL_TARGET / 2;
 impl Coordinator {
     /// Takes a request of a validator of this node. This member coordinates it, whether it leads or
     /// not.
-    pub(in crate::signing) fn take_raw_request(
-        &mut self,
-        request: RawSigningRequest,
-        present: Present<'_>,
-    ) {
+    pub(crate) fn take_raw_request(&mut self, request: RawSigningRequest, present: Present<'_>) {
         // Check this member's own settings first: raw bytes that it forbids need no other member.
         let key = self.chain_queues.get(&request.chain).map(|queue| Arc::clone(&queue.key));
         let own = present.own.allow_raw(&request.chain, &request.message);
@@ -56,7 +52,7 @@ impl Coordinator {
             Err(why) => return self.end_raw(&request, RawVerdict::Refused(why.to_string())),
         };
         // I8: only a proven member gives shares of raw bytes, and the same holds for a whole key.
-        if key.is_whole() && present.own.state_current.is_none() {
+        if key.is_whole() && !present.own.is_state_current() {
             let why = "this member's disk is not proven to be current yet".to_owned();
             return self.end_raw(&request, RawVerdict::NotNow(why));
         }
@@ -66,7 +62,7 @@ impl Coordinator {
             let why = "too many requests for raw bytes at a time".to_owned();
             return self.end_raw(&request, RawVerdict::NotNow(why));
         }
-        let limit = key.message_limit.unwrap_or(usize::MAX);
+        let limit = key.message_limit().unwrap_or(usize::MAX);
         let length = allowed.as_bytes().len();
         if length > limit {
             let why = KeyFault::TooLong { length, limit };
@@ -167,12 +163,7 @@ impl Coordinator {
     }
 
     /// Takes a member's answer.
-    pub(in crate::signing) fn raw_answer(
-        &mut self,
-        member: MemberId,
-        answer: RawAnswer,
-        present: Present<'_>,
-    ) {
+    pub(crate) fn raw_answer(&mut self, member: MemberId, answer: RawAnswer, present: Present<'_>) {
         let RawAnswer { session: id, sets, body } = answer;
         // Report answers to sessions that this coordinator never opened.
         if !self.is_own(id) {
@@ -298,7 +289,7 @@ impl Coordinator {
     }
 
     /// Whether the request for this use of the whole key is still open.
-    pub(in crate::signing) fn waits_for_raw(&self, id: SessionId) -> bool {
+    pub(crate) fn waits_for_raw(&self, id: SessionId) -> bool {
         self.raw.sessions.iter().any(|session| session.id == id)
     }
 
@@ -307,7 +298,7 @@ impl Coordinator {
     /// # Errors
     /// [`KeyFault::BadSignature`] if it does not verify. The request then waits for
     /// [`Self::raw_failed`].
-    pub(in crate::signing) fn raw_signed(
+    pub(crate) fn raw_signed(
         &mut self,
         id: SessionId,
         signature: Signature,
@@ -325,7 +316,7 @@ impl Coordinator {
     }
 
     /// The whole key has not signed the bytes.
-    pub(in crate::signing) fn raw_failed(&mut self, id: SessionId, fault: &KeyFault) {
+    pub(crate) fn raw_failed(&mut self, id: SessionId, fault: &KeyFault) {
         let why = format!("the key's backend {fault}");
         let verdict = match fault.is_of_the_request() {
             true => RawVerdict::Refused(why),

@@ -16,8 +16,8 @@ use super::open_sets::OpenSets;
 use crate::frost::FrostError;
 use crate::privval::{RawAllowed, RawMessage};
 use crate::protocol::{SessionId, SetShare};
-use crate::signing::key::ChainKey;
-use crate::types::{Algorithm, ChainId, LineLimit, MemberId, Signature};
+use crate::types::{ChainId, LineLimit, MemberId, Signature};
+use cosigner_core::key::ChainKey;
 
 /// How a request for raw bytes ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,38 +63,38 @@ pub struct RawRequestTrace {
 }
 
 /// A request as the coordinator received it.
-pub(in crate::signing) struct RawSigningRequest {
-    pub(in crate::signing) ticket: u64,
-    pub(in crate::signing) chain: ChainId,
-    pub(in crate::signing) message: RawMessage,
-    pub(in crate::signing) received: Instant,
-    pub(in crate::signing) deadline: Instant,
+pub(crate) struct RawSigningRequest {
+    pub(crate) ticket: u64,
+    pub(crate) chain: ChainId,
+    pub(crate) message: RawMessage,
+    pub(crate) received: Instant,
+    pub(crate) deadline: Instant,
 }
 
 /// All open sessions, and the limits on log lines about members.
 #[derive(Default)]
-pub(in crate::signing) struct RawQueue {
-    pub(in crate::signing) sessions: Vec<RawSigningSession>,
-    pub(in crate::signing) log_limits: BTreeMap<MemberId, LineLimit>,
+pub(crate) struct RawQueue {
+    pub(crate) sessions: Vec<RawSigningSession>,
+    pub(crate) log_limits: BTreeMap<MemberId, LineLimit>,
 }
 
 /// One request being signed.
-pub(in crate::signing) struct RawSigningSession {
-    pub(in crate::signing) id: SessionId,
-    pub(in crate::signing) ticket: u64,
-    pub(in crate::signing) key: Arc<ChainKey>,
-    pub(in crate::signing) message: RawMessage,
+pub(crate) struct RawSigningSession {
+    pub(crate) id: SessionId,
+    pub(crate) ticket: u64,
+    pub(crate) key: Arc<ChainKey>,
+    pub(crate) message: RawMessage,
     /// The bytes over which the signature must verify (I5).
-    pub(in crate::signing) bytes: Vec<u8>,
-    pub(in crate::signing) deadline: Instant,
+    pub(crate) bytes: Vec<u8>,
+    pub(crate) deadline: Instant,
     /// Each has one round.
-    pub(in crate::signing) sets: OpenSets<()>,
+    pub(crate) sets: OpenSets<()>,
     /// Members that can no longer take part.
-    pub(in crate::signing) excluded: BTreeSet<MemberId>,
+    pub(crate) excluded: BTreeSet<MemberId>,
     /// Members that refuse these bytes, and why.
-    pub(in crate::signing) refusals: BTreeMap<MemberId, String>,
-    pub(in crate::signing) hedge_at: Option<Instant>,
-    pub(in crate::signing) trace: RawRequestTrace,
+    pub(crate) refusals: BTreeMap<MemberId, String>,
+    pub(crate) hedge_at: Option<Instant>,
+    pub(crate) trace: RawRequestTrace,
 }
 
 impl RawVerdict {
@@ -110,10 +110,7 @@ impl RawVerdict {
 }
 
 impl RawRequestTrace {
-    pub(in crate::signing) fn of(
-        request: &RawSigningRequest,
-        allowed: Option<&RawAllowed>,
-    ) -> Self {
+    pub(crate) fn of(request: &RawSigningRequest, allowed: Option<&RawAllowed>) -> Self {
         use sha2::{Digest as _, Sha256};
         let bytes = allowed.map(RawAllowed::as_bytes);
         Self {
@@ -132,17 +129,19 @@ impl RawRequestTrace {
 impl RawSigningSession {
     /// Takes one share. Returns the signature once it is complete and verified, or the members whose
     /// shares are invalid.
-    pub(in crate::signing) fn offer(
+    pub(crate) fn offer(
         &mut self,
         member: MemberId,
         share: SetShare,
     ) -> Result<Option<Signature>, FrostError> {
         self.sets.take_share(member, share.set, share.share, None);
         let message = || Some(Cow::Borrowed(self.bytes.as_slice()));
-        let signature = self.sets.aggregate(share.set, &self.key, message)?;
-        if let Some(round) = signature.and(self.sets.round(share.set)) {
+        let key = &self.key;
+        let signature =
+            self.sets.aggregate(share.set, key, message, |it, shares| key.aggregate(it, shares))?;
+        if let Some(round) = signature.as_ref().and(self.sets.round(share.set)) {
             self.trace.signers = round.commitments.keys().copied().collect();
         }
-        Ok(signature.map(|signature| Signature::new(Algorithm::Ed25519, signature)))
+        Ok(signature)
     }
 }

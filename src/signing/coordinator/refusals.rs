@@ -193,7 +193,7 @@ impl Coordinator {
     }
 
     /// A member has told which generations of shares it gives, if it can tell.
-    pub(in crate::signing) fn member_gives(
+    pub(crate) fn member_gives(
         &mut self,
         chain: &ChainId,
         member: MemberId,
@@ -217,7 +217,7 @@ impl Coordinator {
     }
 
     /// Whether a member has other shares of the key than this one.
-    pub(in crate::signing) fn is_apart(&self, chain: &ChainId, member: MemberId) -> bool {
+    pub(crate) fn is_apart(&self, chain: &ChainId, member: MemberId) -> bool {
         self.chain_queues.get(chain).is_some_and(|it| it.have_other_shares.contains(&member))
     }
 

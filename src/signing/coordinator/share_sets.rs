@@ -28,7 +28,7 @@ const LOOK_AGAIN_LAST: Duration = Duration::from_millis(100);
 impl Coordinator {
     /// Opens the best possible signing set. Opens a second one at once if the first needs a suspect
     /// member, or if members are far away and a set was late already.
-    pub(in crate::signing) fn open_set(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
+    pub(crate) fn open_set(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
         if session.key.is_whole() {
             return self.open_session(chain, id, now);
@@ -78,7 +78,7 @@ impl Coordinator {
 
     /// Sends the requests to other members first, so that they travel while this member computes
     /// its share.
-    pub(in crate::signing) fn send(
+    pub(crate) fn send(
         &mut self,
         id: SessionId,
         share_requests: BTreeMap<MemberId, ShareRequest>,
@@ -96,7 +96,7 @@ impl Coordinator {
     }
 
     /// Records when a request was sent, to measure the latency of its answer.
-    pub(in crate::signing) fn note_sent(&mut self, id: SessionId, to: MemberId, now: Instant) {
+    pub(crate) fn note_sent(&mut self, id: SessionId, to: MemberId, now: Instant) {
         if self.sent.back().is_none_or(|(last, _)| *last != id) {
             self.sent.push_back((id, BTreeMap::new()));
             if self.sent.len() > REMEMBERED_SESSIONS {
@@ -110,7 +110,7 @@ impl Coordinator {
 
     /// A member is too busy for these signing sets. It may have time a moment later, so it is
     /// neither excluded nor asked again at once.
-    pub(in crate::signing) fn busy(
+    pub(crate) fn busy(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -140,7 +140,7 @@ impl Coordinator {
 
     /// These signing sets of the member, or all if none is named, cannot complete. Opens another
     /// one.
-    pub(in crate::signing) fn lost(
+    pub(crate) fn lost(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -165,7 +165,7 @@ impl Coordinator {
     }
 
     /// Opens signing sets for sessions that could not open one before.
-    pub(in crate::signing) fn retry(&mut self, now: Instant) {
+    pub(crate) fn retry(&mut self, now: Instant) {
         let stuck = |session: &&SigningSession| session.key.is_whole() || !session.has_live_set();
         let sessions = self.chain_queues.values().flat_map(|queue| &queue.sessions);
         let stuck: Vec<(ChainId, SessionId)> = sessions
@@ -179,24 +179,20 @@ impl Coordinator {
         }
     }
 
-    pub(in crate::signing) fn sessions(&self) -> Vec<(ChainId, SessionId)> {
+    pub(crate) fn sessions(&self) -> Vec<(ChainId, SessionId)> {
         let all = self.chain_queues.iter().flat_map(|(chain, queue)| {
             queue.sessions.iter().map(|session| (chain.clone(), session.id))
         });
         all.collect()
     }
 
-    pub(in crate::signing) fn remove(
-        &mut self,
-        chain: &ChainId,
-        id: SessionId,
-    ) -> Option<SigningSession> {
+    pub(crate) fn remove(&mut self, chain: &ChainId, id: SessionId) -> Option<SigningSession> {
         let queue = self.chain_queues.get_mut(chain)?;
         let index = queue.sessions.iter().position(|session| session.id == id)?;
         Some(queue.sessions.swap_remove(index))
     }
 
-    pub(in crate::signing) fn next_session(&mut self) -> SessionId {
+    pub(crate) fn next_session(&mut self) -> SessionId {
         self.last_session = self.last_session.wrapping_add(1);
         self.session_id(self.last_session)
     }
@@ -207,7 +203,7 @@ impl Coordinator {
     }
 
     /// Whether this coordinator has ever opened the session.
-    pub(in crate::signing) fn is_own(&self, id: SessionId) -> bool {
+    pub(crate) fn is_own(&self, id: SessionId) -> bool {
         let number = u64::try_from(u128::from_be_bytes(id.0) & u128::from(u64::MAX));
         number.is_ok_and(|number| {
             (1..=self.last_session).contains(&number) && self.session_id(number) == id
@@ -215,7 +211,7 @@ impl Coordinator {
     }
 
     /// Reports the members that sent invalid shares, and signs without them.
-    pub(in crate::signing) fn blame(
+    pub(crate) fn blame(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -233,7 +229,7 @@ impl Coordinator {
     }
 
     /// A decoded commitment of this session.
-    pub(in crate::signing) fn known(
+    pub(crate) fn known(
         &self,
         chain: &ChainId,
         id: SessionId,

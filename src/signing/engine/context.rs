@@ -13,53 +13,55 @@ use crate::backend::KeyFault;
 use crate::protocol::{LinkId, Message, Misbehaviour, Report, RequestId, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, Present};
-use crate::signing::key::ChainKey;
-use crate::signing::participant::Participant;
-use crate::signing::participant::pending_response::{Caller, ReadyResponse};
-use crate::signing::participant::raw_shares::RawReadyResponse;
 use crate::signing::requests::Outstanding;
-use crate::signing::verified::Verified;
-use crate::types::{ChainId, Height, Hrs, KeyId, MemberId, Threshold, UnixMillis};
+use crate::signing::verified;
+use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::{Mark, Record};
+use cosigner_core::key::ChainKey;
+use cosigner_core::participant::Participant;
+use cosigner_core::participant::RawReadyResponse;
+use cosigner_core::participant::{Caller, ReadyResponse};
 
 /// Why a member cannot sign whose shares were renewed without it, as after a restore of its `keys/`.
 const FORMER_SHARE: &str =
     "its share does not fit those of the others: run `cosigner reshare` on another cosigner";
 
 /// One node as every part of its engine sees it.
-pub(in crate::signing) struct Context {
-    pub(in crate::signing) me: MemberId,
-    pub(in crate::signing) members: BTreeSet<MemberId>,
-    pub(in crate::signing) keys: BTreeMap<ChainId, Arc<ChainKey>>,
-    pub(in crate::signing) participant: Participant,
-    pub(in crate::signing) coordinator: Coordinator,
-    pub(in crate::signing) peers: BTreeMap<MemberId, Peer>,
-    pub(in crate::signing) leader: Option<MemberId>,
+pub(crate) struct Context {
+    pub(crate) me: MemberId,
+    pub(crate) members: BTreeSet<MemberId>,
+    pub(crate) keys: BTreeMap<ChainId, Arc<ChainKey>>,
+    pub(crate) participant: Participant,
+    /// The incarnations that the participant has recorded, each with the signature of its member.
+    pub(crate) incarnations: BTreeMap<MemberId, SignedIncarnation>,
+    pub(crate) coordinator: Coordinator,
+    pub(crate) peers: BTreeMap<MemberId, Peer>,
+    pub(crate) leader: Option<MemberId>,
     /// The present or last leader. It keeps coordinating until another one is known to lead.
-    pub(in crate::signing) last_leader: Option<MemberId>,
-    pub(in crate::signing) leader_lost: Option<Instant>,
+    pub(crate) last_leader: Option<MemberId>,
+    pub(crate) leader_lost: Option<Instant>,
     /// Why a whole key cannot be used here, and since when.
-    pub(in crate::signing) key_faults: BTreeMap<ChainId, (KeyFault, Instant)>,
+    pub(crate) key_faults: BTreeMap<ChainId, (KeyFault, Instant)>,
     pub(super) misfits: Misfits,
     pub(super) faults: Faults,
     pub(super) replica: Replica,
-    pub(in crate::signing) effects: Vec<Effect>,
-    pub(in crate::signing) now: Instant,
-    pub(in crate::signing) wall: UnixMillis,
+    pub(crate) effects: Vec<Effect>,
+    pub(crate) now: Instant,
+    pub(crate) wall: UnixMillis,
 }
 
 /// A member that can be reached.
-pub(in crate::signing) struct Peer {
-    pub(in crate::signing) link: LinkId,
+pub(crate) struct Peer {
+    pub(crate) link: LinkId,
     /// The number of its requests that this node coordinates.
     pub(super) forwarded: usize,
-    pub(in crate::signing) ping: Option<(u64, Instant)>,
+    pub(crate) ping: Option<(u64, Instant)>,
     /// When it last failed to answer a request in time. Others are asked until it answers, or for a
     /// while.
-    pub(in crate::signing) late_since: Option<Instant>,
+    pub(crate) late_since: Option<Instant>,
     /// The requests that it has not answered in time.
-    pub(in crate::signing) outstanding: BTreeMap<RequestId, Outstanding>,
-    pub(in crate::signing) seen: PeerSnapshot,
+    pub(crate) outstanding: BTreeMap<RequestId, Outstanding>,
+    pub(crate) seen: PeerSnapshot,
 }
 
 impl Peer {
@@ -71,23 +73,45 @@ impl Peer {
 
 impl Context {
     /// The coordinator, and what it knows of its surroundings during this event.
-    pub(in crate::signing) const fn coordinating(&mut self) -> (&mut Coordinator, Present<'_>) {
+    pub(crate) const fn coordinating(&mut self) -> (&mut Coordinator, Present<'_>) {
         let present = Present { own: &self.participant, now: self.now, wall: self.wall };
         (&mut self.coordinator, present)
     }
 
-    pub(in crate::signing) fn send(&mut self, to: MemberId, message: Message) {
+    pub(crate) fn send(&mut self, to: MemberId, message: Message) {
         if let Some(peer) = self.peers.get(&to) {
             self.effects.push(Effect::Send { link: peer.link, message });
         }
     }
 
-    pub(in crate::signing) fn send_on(&mut self, link: LinkId, message: Message) {
+    pub(crate) fn send_on(&mut self, link: LinkId, message: Message) {
         self.effects.push(Effect::Send { link, message });
     }
 
+    /// From now on this member gives nothing together with an earlier incarnation of that one (I8). `false` if that is not new.
+    pub(crate) fn record_incarnation(&mut self, signed: SignedIncarnation) -> bool {
+        let (member, incarnation) = (signed.member(), signed.incarnation());
+        self.participant.record_incarnation(member, incarnation);
+        let is_new = self.incarnations.get(&member).is_none_or(|it| it.incarnation() < incarnation);
+        if is_new {
+            self.incarnations.insert(member, signed);
+        }
+        is_new
+    }
+
+    /// The recorded incarnations that supersede the named ones.
+    pub(crate) fn superseded(
+        &self,
+        named: impl Iterator<Item = (MemberId, Incarnation)>,
+    ) -> Vec<SignedIncarnation> {
+        let over = named.filter_map(|(member, incarnation)| {
+            self.incarnations.get(&member).filter(|signed| signed.incarnation() > incarnation)
+        });
+        over.cloned().collect()
+    }
+
     /// Records the misbehaviour of another member.
-    pub(in crate::signing) fn fault(&mut self, member: MemberId, kind: Misbehaviour) {
+    pub(crate) fn fault(&mut self, member: MemberId, kind: Misbehaviour) {
         if member != self.me {
             self.faults.note(member, kind, self.now);
         }
@@ -104,7 +128,7 @@ impl Context {
     // ---- coordinating ---------------------------------------------------------------------------
 
     /// Coordinates a request of a validator here or of another member.
-    pub(in crate::signing) fn coordinate(&mut self, chain: &ChainId, request: SigningRequest) {
+    pub(crate) fn coordinate(&mut self, chain: &ChainId, request: SigningRequest) {
         let asked = request.fields.hrs();
         // Only a signature that could answer the request is worth its verification.
         self.learn_replicated(chain, |replicated| replicated == asked);
@@ -131,21 +155,21 @@ impl Context {
         let Some(replicated) = (self.replica)(chain, &key.id) else { return };
         let known = self.coordinator.settled(chain).map(|settled| settled.fields().hrs());
         if replicated.hrs().is_ok_and(|hrs| Some(hrs) > known && is_wanted(hrs))
-            && let Some(verified) = Verified::replicated(key, &replicated)
+            && let Some(verified) = verified::replicated(key, &replicated)
         {
             self.coordinator.learn(chain, verified);
         }
     }
 
     /// Whether a signature at or above this H/R/S is known here or replicated by Raft.
-    pub(in crate::signing) fn is_known_to_be_signed(&mut self, chain: &ChainId, hrs: Hrs) -> bool {
+    pub(crate) fn is_known_to_be_signed(&mut self, chain: &ChainId, hrs: Hrs) -> bool {
         self.learn_replicated(chain, |_| true);
         let settled = self.coordinator.settled(chain);
         settled.is_some_and(|settled| settled.fields().hrs() >= hrs)
     }
 
     /// Why requests of this chain fail now.
-    pub(in crate::signing) fn cause_of_failure(&self, chain: &ChainId) -> Cause {
+    pub(crate) fn cause_of_failure(&self, chain: &ChainId) -> Cause {
         if self.hindrance().is_some() {
             Cause::NoQuorum
         } else if self.participant.has_stopped(chain) || self.coordinator.has_slow_disk(self.now) {
@@ -245,13 +269,13 @@ impl Context {
     }
 
     /// Whether the chain's key is whole.
-    pub(in crate::signing) fn is_whole(&self, chain: &ChainId) -> bool {
+    pub(crate) fn is_whole(&self, chain: &ChainId) -> bool {
         self.keys.get(chain).is_some_and(|key| key.is_whole())
     }
 
     /// Whether this member could sign with its whole key, as far as it knows: both its access to
     /// the key and its watermark work. If the key is split: whether its shares fit those of the others.
-    pub(in crate::signing) fn is_key_ready(&self, chain: &ChainId) -> bool {
+    pub(crate) fn is_key_ready(&self, chain: &ChainId) -> bool {
         if self.coordinator.has_former_shares(chain) {
             return false;
         }
@@ -261,7 +285,7 @@ impl Context {
     }
 
     /// Reachable members that can sign with this key, as far as they have reported.
-    pub(in crate::signing) fn others_ready<'p>(
+    pub(crate) fn others_ready<'p>(
         &'p self,
         chain: &'p ChainId,
     ) -> impl Iterator<Item = MemberId> + 'p {
@@ -273,7 +297,7 @@ impl Context {
     }
 
     /// Why a chain cannot be signed for, if one cannot: that with the highest threshold.
-    pub(in crate::signing) fn hindrance(&self) -> Option<Hindrance> {
+    pub(crate) fn hindrance(&self) -> Option<Hindrance> {
         if self.keys.is_empty() {
             return self.hindrance_of(None);
         }
@@ -290,7 +314,7 @@ impl Context {
         let absent: BTreeSet<MemberId> = members.iter().copied().filter(is_absent).collect();
         let unproven = self.peers.iter().filter(|(_, peer)| !peer.seen.state_current);
         let unproven = unproven.map(|(&member, _)| member);
-        let me = self.participant.state_current.is_none().then_some(self.me);
+        let me = (!self.participant.is_state_current()).then_some(self.me);
         let unproven: BTreeSet<MemberId> =
             unproven.chain(me).filter(|member| members.contains(member)).collect();
         let unable = members.difference(&absent).filter(|member| !unproven.contains(member));

@@ -21,7 +21,7 @@ pub struct Hindrance {
 impl Hindrance {
     /// `None` if at least `threshold` members are present, proven and able. `answers` is the number of
     /// peers that must answer a start without proof.
-    pub(in crate::signing) fn of(
+    pub(crate) fn of(
         members: &BTreeSet<MemberId>,
         absent: BTreeSet<MemberId>,
         unproven: BTreeSet<MemberId>,

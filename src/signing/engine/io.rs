@@ -11,14 +11,15 @@ use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
 use crate::protocol::{LinkId, Message, Misbehaviour, Signed, SignedIncarnation};
 use crate::raft::Settled;
 use crate::signing::coordinator::raw_session::RawReply;
-use crate::signing::key::ChainKey;
-use crate::signing::participant::Starting;
-use crate::signing::recovery::{RecoverySnapshot, Start, UnconfiguredChain, UnservedKey};
+use crate::signing::recovery::RecoverySnapshot;
 use crate::signing::request_trace::RequestTrace;
-use crate::signing::state_current::StateCurrent;
 use crate::signing::task::{Computed, Task};
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Signature, Threshold};
 use crate::watermark::{Denial, Record, Watermarked};
+use cosigner_core::key::ChainKey;
+use cosigner_core::participant::Starting;
+use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
+use cosigner_core::state_current::Start;
 
 /// What an engine is made from.
 pub struct EngineOptions {
@@ -130,7 +131,7 @@ pub enum Input {
     /// [`Effect::Adopt`], [`Effect::BeginIncarnation`] or [`Effect::Prove`] has failed.
     AdoptionFailed,
     /// [`Effect::Prove`] is done: this member may give shares and grants.
-    StateCurrent(StateCurrent),
+    Proven,
     /// A whole key has signed or failed.
     KeyUsed {
         /// The chain.
@@ -225,7 +226,7 @@ pub enum Effect {
     /// Forget all that is stored of these numbers: their members have left, or are new.
     ForgetMembers(BTreeSet<MemberId>),
     /// Start a new boot record: everything that state recovery found is on disk. Answered by
-    /// [`Input::StateCurrent`].
+    /// [`Input::Proven`].
     Prove,
     /// A member has reported the Raft generation of its Raft state.
     RaftGeneration {

@@ -8,8 +8,12 @@ use tracing::error;
 use super::context::Context;
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{LinkId, Message};
-use crate::signing::participant::nonce_pool::{COMMITMENT_BATCH, POOL_TARGET};
-use crate::signing::participant::pending_response::Caller;
+use cosigner_core::participant::Caller;
+use cosigner_core::participant::POOL_TARGET;
+
+/// Commitments sent to a coordinator in one message while there is time. A pool that lacks fewer is
+/// full enough.
+const COMMITMENT_BATCH: usize = POOL_TARGET / 4;
 
 /// Nonces generated in one idle step. Few, so that no request waits long for them.
 const IDLE_STEP: usize = 2;
@@ -66,7 +70,7 @@ impl<R: TryCryptoRng> NonceSupply<R> {
 
     /// I8: an unproven member gives no shares, so its nonces are useless.
     const fn is_useful(&self, cx: &Context) -> bool {
-        self.is_wanted && cx.participant.state_current.is_some()
+        self.is_wanted && cx.participant.is_state_current()
     }
 
     /// Generates nonces. Their commitments are sent in batches, because a message costs more than a

@@ -13,7 +13,7 @@ const GIVEN_UP_DEADLINE: Duration = Duration::from_millis(100);
 /// with an error until one request succeeds. With `None` the chain is never given up on. This is
 /// for the only validator of a chain, because a single refused vote stops such a chain.
 #[derive(Clone, Debug)]
-pub(in crate::signing) struct FailureTimer {
+pub(crate) struct FailureTimer {
     give_up_after: Option<Duration>,
     failing_since: Option<Instant>,
     worked_at: Option<Instant>,
@@ -22,23 +22,19 @@ pub(in crate::signing) struct FailureTimer {
 }
 
 impl FailureTimer {
-    pub(in crate::signing) const fn new(give_up_after: Option<Duration>) -> Self {
+    pub(crate) const fn new(give_up_after: Option<Duration>) -> Self {
         Self { give_up_after, failing_since: None, worked_at: None, why: String::new() }
     }
 
     /// A request was signed or denied by the rule, so the cluster works.
-    pub(in crate::signing) const fn succeeded(&mut self, now: Instant) {
+    pub(crate) const fn succeeded(&mut self, now: Instant) {
         self.failing_since = None;
         self.worked_at = Some(now);
     }
 
     /// A request has failed. `leader_lost` is the time since which there is no leader. Returns
     /// whether the chain is given up on.
-    pub(in crate::signing) fn failed(
-        &mut self,
-        leader_lost: Option<Instant>,
-        now: Instant,
-    ) -> bool {
+    pub(crate) fn failed(&mut self, leader_lost: Option<Instant>, now: Instant) -> bool {
         let since = self.failing_since.get_or_insert(now);
         // Members can sign without a leader, so its loss counts only if nothing was signed since.
         if let Some(lost) = leader_lost
@@ -50,22 +46,22 @@ impl FailureTimer {
     }
 
     /// Records why a request has failed.
-    pub(in crate::signing) fn record_reason(&mut self, why: &str) {
+    pub(crate) fn record_reason(&mut self, why: &str) {
         why.clone_into(&mut self.why);
     }
 
     /// Whether requests have failed for so long, without a success in between.
-    pub(in crate::signing) fn has_failed_for(&self, limit: Duration, now: Instant) -> bool {
+    pub(crate) fn has_failed_for(&self, limit: Duration, now: Instant) -> bool {
         self.failing_since.is_some_and(|since| now.saturating_duration_since(since) >= limit)
     }
 
     /// Why the last failed request has failed.
-    pub(in crate::signing) fn why(&self) -> &str {
+    pub(crate) fn why(&self) -> &str {
         &self.why
     }
 
     /// Whether the failure has lasted too long.
-    pub(in crate::signing) fn has_given_up(&self, now: Instant) -> bool {
+    pub(crate) fn has_given_up(&self, now: Instant) -> bool {
         match (self.give_up_after, self.failing_since) {
             (Some(limit), Some(since)) => now.saturating_duration_since(since) >= limit,
             _ => false,
@@ -73,7 +69,7 @@ impl FailureTimer {
     }
 
     /// How long the validator waits for an answer.
-    pub(in crate::signing) fn deadline(&self, normal: Duration, now: Instant) -> Duration {
+    pub(crate) fn deadline(&self, normal: Duration, now: Instant) -> Duration {
         if self.has_given_up(now) { GIVEN_UP_DEADLINE.min(normal) } else { normal }
     }
 }

@@ -291,7 +291,7 @@ fn replicate(cluster: &mut Cluster, at: u64) {
 #[test]
 fn a_member_that_has_never_signed_believes_no_height_far_above_what_the_others_have() {
     for mut cluster in [Cluster::new(2, 3), Cluster::whole(3)] {
-        if cluster.key.split.is_none() {
+        if cluster.key.is_whole() {
             cluster.cut(id(1), id(3));
         }
         is_signed(&cluster.answer(id(1), now(100, 1), None).verdict);

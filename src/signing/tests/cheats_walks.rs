@@ -12,9 +12,9 @@ use super::cluster::{Cluster, TestRng, chain, id, incarnation, precommit, prevot
 use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Fields, RawMessage};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Failure, Forward, Forwarded, KnownWatermark, Message,
-    Misbehaviour, Outcome, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer, RecoveryBody,
-    Report, RequestId, SessionId, SetShare, Signed, SignedIncarnation, Standing,
+    Answer, AnswerBody, ApprovalRequest, Forward, Forwarded, KnownWatermark, Message, Misbehaviour,
+    Outcome, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer, RecoveryBody, Report,
+    RequestId, SessionId, SetShare, Signed, SignedIncarnation, Standing,
 };
 use crate::types::{Algorithm, Hrs, Incarnation, MemberId, Signature, Timestamp, UnixMillis};
 use crate::watermark::{Denial, Mark, Record};
@@ -85,7 +85,7 @@ impl Walk {
 
     fn body(&mut self) -> AnswerBody {
         match self.below(3) {
-            0 => AnswerBody::Failed(Failure::ALL[self.below(11) as usize]),
+            0 => AnswerBody::Failed(crate::protocol::ALL_FAILURES[self.below(11) as usize]),
             1 => AnswerBody::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() }),
             _ => {
                 let shares =

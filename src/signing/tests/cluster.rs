@@ -20,8 +20,7 @@ use crate::privval::{
 use crate::protocol::{Answer, AnswerBody, Failure, LinkId, Message, SignedIncarnation};
 use crate::raft::Settled;
 use crate::signing::{
-    ChainKey, Effect, Engine, EngineOptions, Input, RawReply, Reply, Start, Starting, StateCurrent,
-    Task, WholeKeyInfo,
+    ChainKey, Effect, Engine, EngineOptions, Input, RawReply, Reply, Starting, Task, WholeKeyInfo,
 };
 use crate::types::{
     Algorithm, ChainId, ClusterKey, Height, Incarnation, KeyId, MemberId, PublicKey, Round,
@@ -360,7 +359,7 @@ impl Cluster {
             let record = Record::never_signed(wall).with_ceiling(ceiling);
             let disk = Disk::new(&key, &record, incarnation(me));
             let signed_incarnation = SignedIncarnation::unsigned(me, incarnation(me));
-            let start = Start::StateCurrent(StateCurrent::asserted());
+            let start = super::starts::proven();
             let seed = u64::from(me.get()) + 100;
             let process = Process { signed_incarnation, start, key, disk, give_up_after, seed };
             nodes.insert(me, process.node(members, now, wall));
@@ -411,7 +410,7 @@ impl Cluster {
         let options = EngineOptions {
             me: member,
             signed_incarnation: SignedIncarnation::unsigned(member, incarnation(member)),
-            start: Start::StateCurrent(StateCurrent::asserted()),
+            start: super::starts::proven(),
             tells_all: false,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),
@@ -674,7 +673,7 @@ impl Cluster {
                 node.disk.unconfigured_chains.extend(unconfigured_chains);
                 Input::Adopted
             }
-            Keeps::Prove => Input::StateCurrent(StateCurrent::asserted()),
+            Keeps::Prove => Input::Proven,
         };
         self.input(member, input);
         true

@@ -2,15 +2,17 @@
 
 use std::time::Duration;
 
+use cosigner_core::key::ChainKey;
+
 use super::cluster::{Cluster, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, ExtensionSignature, Fields, extension_sign_bytes, sign_bytes};
 use crate::protocol::{AnswerBody, Carried, Failure, Message, Outcome, ShareRequest, Signed};
 use crate::raft::Settled;
 use crate::signing::coordinator::chain_queue::ChainQueue;
-use crate::signing::verified::Verified;
 use crate::signing::{Input, Verdict};
 use crate::types::{Algorithm, Height, MemberId, Signature};
 use crate::watermark::Denial;
+use cosigner_core::verified::Verified;
 
 fn forged() -> Signature {
     Signature::new(Algorithm::Ed25519, [7; 64])
@@ -484,9 +486,16 @@ fn a_replicated_signature_is_repeated_after_it_was_verified() {
     }
 }
 
+/// Signed with the whole of the key that clusters here have shares of.
+fn verified(key: &ChainKey, fields: &Fields) -> Verified {
+    use ed25519_dalek::{Signer as _, SigningKey};
+    let signature = SigningKey::from_bytes(&[3; 32]).sign(&sign_bytes(&key.chain, fields));
+    Verified::check(key, fields, &Signature::new(Algorithm::Ed25519, signature.to_bytes())).unwrap()
+}
+
 #[test]
 fn a_signature_answers_a_request_only_if_nothing_but_the_time_differs() {
-    let signed = Verified::aggregate(precommit(5, 1, 6), [7; 64]);
+    let signed = verified(&Cluster::new(2, 3).key, &precommit(5, 1, 6));
     let time = |asked: &Fields| signed.answers(asked).map(|(_, timestamp)| timestamp);
     let told = Some(precommit(5, 1, 6).timestamp());
     assert_eq!(time(&precommit(5, 1, 6)), told);
@@ -499,8 +508,8 @@ fn a_signature_answers_a_request_only_if_nothing_but_the_time_differs() {
 #[test]
 fn of_two_signatures_at_one_step_the_first_is_kept_for_repeats() {
     let mut chain_queue = ChainQueue::new(Cluster::new(2, 3).key);
-    for (fields, byte) in [(prevote(5, 1, 6), 1), (prevote(5, 1, 9), 2), (prevote(4, 1, 6), 3)] {
-        chain_queue.learn(Verified::aggregate(fields, [byte; 64]));
+    for fields in [prevote(5, 1, 6), prevote(5, 1, 9), prevote(4, 1, 6)] {
+        chain_queue.learn(verified(&chain_queue.key, &fields));
     }
-    assert_eq!(chain_queue.settled.unwrap().signature().as_bytes(), [1_u8; 64]);
+    assert_eq!(*chain_queue.settled.unwrap().fields(), prevote(5, 1, 6));
 }

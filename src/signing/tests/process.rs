@@ -10,8 +10,7 @@ use crate::frost::HedgeSecret;
 use crate::privval::Fields;
 use crate::protocol::{Message, RecoveryAnswer, SignedIncarnation};
 use crate::signing::{
-    ChainKey, Engine, EngineOptions, Input, Start, Starting, StateCurrent, UnconfiguredChain,
-    Verdict,
+    ChainKey, Engine, EngineOptions, Input, Start, Starting, UnconfiguredChain, Verdict,
 };
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{JumpLimit, Record, WatermarkFile};
@@ -95,7 +94,7 @@ impl Process {
         let unconfigured_chains = disk.unconfigured_chains.iter().map(|((chain, key), record)| {
             UnconfiguredChain { chain: chain.clone(), key: *key, record: record.clone() }
         });
-        let tells_all = matches!(start, Start::StateRecovery { is_operator_trusted: true, .. });
+        let tells_all = matches!(start, Start::StateRecovery(it) if it.is_operator_trusted());
         let options = EngineOptions {
             me: member,
             signed_incarnation,
@@ -180,14 +179,7 @@ impl Cluster {
     /// A process that nothing proves begins on this disk: a new incarnation, stored, and all peers to ask.
     pub(super) fn boot(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
         let lost = disk.damage.is_some();
-        let needed = usize::from(self.key.threshold.intersecting());
-        self.begin(
-            seat,
-            of,
-            disk,
-            true,
-            Start::StateRecovery { needed, lost, is_operator_trusted: false },
-        );
+        self.begin(seat, of, disk, true, super::starts::unproven(self.key.members.clone(), lost));
     }
 
     /// Its machine goes down and comes up again, and it begins on the disk that it had.
@@ -208,14 +200,12 @@ impl Cluster {
     /// Begins as [`Self::boot`] does with a boot record that proves the disk: the incarnation stays.
     pub(super) fn restart(&mut self, seat: MemberId, disk: Disk) {
         let of = self.nodes[&seat].member;
-        self.begin(seat, of, disk, false, Start::StateCurrent(StateCurrent::asserted()));
+        self.begin(seat, of, disk, false, super::starts::proven());
     }
 
     /// Begins as [`Self::boot`] does where the operator answers for the disk at every boot.
     pub(super) fn trust_disk(&mut self, seat: MemberId, of: MemberId, disk: Disk) {
-        let needed = usize::from(self.key.threshold.intersecting());
-        let start = Start::StateRecovery { needed, lost: false, is_operator_trusted: true };
-        self.begin(seat, of, disk, true, start);
+        self.begin(seat, of, disk, true, super::starts::trusted(self.key.members.clone()));
     }
 
     /// The id of an incarnation: no other has it, and later ones are higher.

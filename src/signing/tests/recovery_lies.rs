@@ -86,12 +86,13 @@ fn one_liar_and_one_disk_that_went_back_sign_nothing_twice_where_two_may_be_faul
         lie(&mut cluster, number);
         cluster.boot(b, b, old);
         cluster.join(b, &[liar, away]);
+        assert!(!cluster.is_state_current(b), "neither of the two need know what it has signed");
+        cluster.join(b, &[id(1)]);
         assert!(cluster.is_state_current(b));
         for peer in [1, 3, 4].map(id) {
             cluster.connect(away, peer);
-            cluster.connect(b, peer);
         }
-        cluster.run();
+        cluster.join(b, &[id(4)]);
         assert!(!cluster.signs(away, m(2)), "lie {number}");
     }
 }

@@ -1,25 +1,23 @@
 //! The Rust code in `proto/` is what the files beside it say.
 //!
 //! It is kept there, so that nobody who builds cosigner builds a compiler for protobuf first. After a change of a
-//! `.proto` file, `COSIGNER_GENERATE=1 cargo test -p cosigner-agreement --test generated` writes it anew.
-
-#![allow(missing_docs)]
+//! `.proto` file, `COSIGNER_GENERATE=1 cargo test -p cosigner-agreement generated` writes it anew.
 
 use std::fs;
 use std::path::Path;
 
-/// Package, and the file that its code is in.
-const FILES: [(&str, &str); 3] = [
-    ("cosigner.peer.v1", "peer"),
-    ("cosigner.privval", "privval"),
-    ("cosmos.kms.signerservice", "signerservice"),
+/// Package, and the directory and file that its code is in.
+const FILES: [(&str, &str, &str); 3] = [
+    ("cosigner.peer.v1", "proto", "peer"),
+    ("cosigner.privval", "core/proto", "privval"),
+    ("cosmos.kms.signerservice", "proto", "signerservice"),
 ];
 
 #[test]
 fn generated_code_is_up_to_date() {
-    let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../proto");
     let out = tempfile::tempdir().unwrap();
-    for (package, name) in FILES {
+    for (package, directory, name) in FILES {
+        let proto = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(directory);
         let files = protox::compile([proto.join(format!("{name}.proto"))], [&proto]).unwrap();
         let mut build = tonic_prost_build::configure().emit_rerun_if_changed(false);
         if name == "peer" {

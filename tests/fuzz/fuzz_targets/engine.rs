@@ -9,6 +9,8 @@
 mod keys;
 mod oracle;
 mod say;
+#[path = "../../support/starts.rs"]
+mod starts;
 mod world;
 
 use std::time::Duration;

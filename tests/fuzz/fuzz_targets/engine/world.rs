@@ -10,7 +10,7 @@ use cosigner::frost::HedgeSecret;
 use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::Settled;
 use cosigner::signing::{
-    Effect, Engine, EngineOptions, Input, Start, Starting, StateCurrent, Task, Verdict,
+    Effect, Engine, EngineOptions, Input, Starting, Task, Verdict,
 };
 use cosigner::types::{Height, Incarnation, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, SLOT_BYTES, SlotDisk, Stored, WatermarkFile};
@@ -373,7 +373,7 @@ impl Seat {
         let options = EngineOptions {
             me,
             signed_incarnation: signed_incarnation(me, 1),
-            start: Start::StateCurrent(StateCurrent::asserted()),
+            start: super::starts::proven(),
             tells_all: false,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),

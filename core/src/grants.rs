@@ -1,0 +1,263 @@
+//! Counts grants, and creates the receipt for a complete set.
+//!
+//! With a grant a member states that its double-sign rule permits these bytes, and that its
+//! watermark for them is on disk. A whole key is used only with ⌊n/2⌋+1 grants of one session,
+//! including the own one (I7). Any two such sets have a member in common, and no member grants two
+//! contents at one height, round and step (I1). So a whole key never signs two.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::privval::{Dialect, Extension, Fields, RawAllowed, RawRefused, sign_bytes};
+use crate::protocol::{Grant, SessionId};
+use crate::types::{ChainId, Incarnation, KeyId, MemberId};
+use crate::watermark::Watermarked;
+
+/// Hashed before the content, so that the hash in a grant is never equal to a hash for another
+/// purpose.
+const DOMAIN: &[u8] = b"cosigner grant v2";
+
+/// The request that members are asked to grant: the key and what to sign with it.
+#[derive(Clone, Debug)]
+pub struct Granting {
+    /// The id of the session. Each set of grants has its own.
+    pub session: SessionId,
+    /// The member that collects the grants: this one.
+    pub coordinator: MemberId,
+    /// Each member that was asked, with its incarnation.
+    pub asked: BTreeMap<MemberId, Incarnation>,
+    /// The number of grants needed: ⌊n/2⌋+1.
+    pub needed: usize,
+    /// The chain.
+    pub chain: ChainId,
+    /// The privval dialect, which also determines the raw bytes that this member may sign.
+    pub dialect: Dialect,
+    /// The key.
+    pub key: KeyId,
+    /// The vote or proposal to sign.
+    pub fields: Fields,
+    /// The vote extension of a precommit.
+    pub extension: Option<Extension>,
+    /// Whether to sign the vote itself, or only its extension.
+    pub wants_vote: bool,
+}
+
+/// Counts the grants of one session.
+#[derive(Debug)]
+pub struct GrantSet {
+    granting: Granting,
+    content: [u8; 32],
+    vote: Vec<u8>,
+    non_rp: Option<RawAllowed>,
+    granted: BTreeSet<MemberId>,
+}
+
+/// The receipt that a quorum, including this member, has granted exactly these bytes in one session
+/// (I7). Only a complete [`GrantSet`] creates it, and using the key consumes it.
+///
+/// ```
+/// # use cosigner_core::grants::{GrantSet, Granted};
+/// fn receipt(set: GrantSet) -> Granted { set.complete().unwrap() }
+/// ```
+/// ```compile_fail
+/// # use cosigner_core::grants::{GrantSet, Granted};
+/// fn receipt(set: GrantSet) -> Granted { Granted { vote: None, extension: None, non_rp: None } }
+/// ```
+#[derive(Debug)]
+pub struct Granted {
+    vote: Option<Vec<u8>>,
+    extension: Option<Vec<u8>>,
+    non_rp: Option<RawAllowed>,
+}
+
+/// Why a grant does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum GrantFault {
+    /// It belongs to another session. Grants of different sessions are never added up.
+    #[error("a grant of another session")]
+    OtherSession,
+    /// It was given to another coordinator.
+    #[error("a grant for coordinator {found}, this is {expected}")]
+    OtherCoordinator {
+        /// This member.
+        expected: MemberId,
+        /// The coordinator in the grant.
+        found: MemberId,
+    },
+    /// It is for other bytes.
+    #[error("a grant of other bytes")]
+    OtherContent,
+    /// The member was not asked.
+    #[error("a grant of member {0}, which was not asked")]
+    NotAsked(MemberId),
+    /// It comes from another incarnation of the member than the one that was asked.
+    #[error("a grant of incarnation {found}, asked was {expected}")]
+    OtherIncarnation {
+        /// The incarnation that was asked.
+        expected: Incarnation,
+        /// The incarnation in the grant.
+        found: Incarnation,
+    },
+    /// The own grant has no receipt of a durable write that covers it (I3).
+    #[error("the own watermark does not cover these bytes yet")]
+    NotWatermarked,
+}
+
+/// Returns a hash of everything that a grant permits: the key, the sign bytes of the vote, and the
+/// extension.
+///
+/// The extension is included by its digest. Its sign bytes follow from that and from the chain,
+/// height and round in the vote's sign bytes.
+#[must_use]
+pub fn content_hash(key: &KeyId, vote: &[u8], extension: Option<&Extension>) -> [u8; 32] {
+    let hash = Sha256::new()
+        .chain_update(DOMAIN)
+        .chain_update(key.as_bytes())
+        .chain_update((vote.len() as u64).to_be_bytes())
+        .chain_update(vote)
+        .chain_update([u8::from(extension.is_some())]);
+    match extension {
+        Some(extension) => hash.chain_update(extension.digest()).finalize().into(),
+        None => hash.finalize().into(),
+    }
+}
+
+impl GrantSet {
+    /// Creates a set without grants. Builds the sign bytes from the fields.
+    ///
+    /// # Errors
+    /// [`RawRefused`] if an extension without replay protection is forbidden, by this member's
+    /// settings or because of its bytes.
+    pub fn new(granting: Granting) -> Result<Self, RawRefused> {
+        let Granting { chain, key, fields, extension, dialect, .. } = &granting;
+        let raw = extension.as_ref().and_then(Extension::non_rp);
+        let non_rp = raw.map(|raw| RawAllowed::non_rp_extension(dialect, raw)).transpose()?;
+        let vote = sign_bytes(chain, fields);
+        let content = content_hash(key, &vote, extension.as_ref());
+        Ok(Self { granting, content, vote, non_rp, granted: BTreeSet::new() })
+    }
+
+    /// Adds the grant of another member. `member` is the one at the other end of the link.
+    ///
+    /// # Errors
+    /// [`GrantFault`]; it does not count then.
+    pub fn add(
+        &mut self,
+        member: MemberId,
+        session: SessionId,
+        grant: &Grant,
+    ) -> Result<(), GrantFault> {
+        let expected = self.granting.coordinator;
+        if member == expected {
+            return Err(GrantFault::NotWatermarked);
+        }
+        self.check(member, session, grant)?;
+        self.granted.insert(member);
+        Ok(())
+    }
+
+    /// Adds this member's own grant, with the receipt that its watermark is on disk (I3).
+    ///
+    /// # Errors
+    /// [`GrantFault`]; it does not count then.
+    pub fn add_own(
+        &mut self,
+        session: SessionId,
+        grant: &Grant,
+        receipt: &Watermarked,
+    ) -> Result<(), GrantFault> {
+        let Granting { coordinator, chain, key, fields, .. } = &self.granting;
+        let me = *coordinator;
+        if !receipt.covers(chain, key, fields.hrs()) {
+            return Err(GrantFault::NotWatermarked);
+        }
+        self.check(me, session, grant)?;
+        self.granted.insert(me);
+        Ok(())
+    }
+
+    fn check(&self, member: MemberId, session: SessionId, grant: &Grant) -> Result<(), GrantFault> {
+        let Granting { coordinator, asked, .. } = &self.granting;
+        if session != self.granting.session {
+            return Err(GrantFault::OtherSession);
+        }
+        if grant.coordinator != *coordinator {
+            let (expected, found) = (*coordinator, grant.coordinator);
+            return Err(GrantFault::OtherCoordinator { expected, found });
+        }
+        if grant.content != self.content {
+            return Err(GrantFault::OtherContent);
+        }
+        let expected = *asked.get(&member).ok_or(GrantFault::NotAsked(member))?;
+        if grant.incarnation != expected {
+            let found = grant.incarnation;
+            return Err(GrantFault::OtherIncarnation { expected, found });
+        }
+        Ok(())
+    }
+
+    /// The session.
+    #[must_use]
+    pub const fn session(&self) -> SessionId {
+        self.granting.session
+    }
+
+    /// The member that collects the grants.
+    #[must_use]
+    pub const fn coordinator(&self) -> MemberId {
+        self.granting.coordinator
+    }
+
+    /// The members that have granted.
+    #[must_use]
+    pub const fn granted(&self) -> &BTreeSet<MemberId> {
+        &self.granted
+    }
+
+    /// Returns the receipt if ⌊n/2⌋+1 members have granted, including this one (I7).
+    ///
+    /// # Errors
+    /// Returns the unchanged set while grants are missing.
+    pub fn complete(self) -> Result<Granted, Box<Self>> {
+        let own = self.granted.contains(&self.granting.coordinator);
+        if !own || self.granted.len() < self.granting.needed {
+            return Err(Box::new(self));
+        }
+        let Granting { chain, fields, extension, wants_vote, .. } = &self.granting;
+        let vote = wants_vote.then_some(self.vote);
+        let extension =
+            extension.as_ref().map(|extension| extension.sign_bytes(chain, fields.hrs()));
+        Ok(Granted { vote, extension, non_rp: self.non_rp })
+    }
+}
+
+impl Granted {
+    /// The sign bytes of the vote or proposal, if it is to be signed.
+    #[must_use]
+    pub fn vote(&self) -> Option<&[u8]> {
+        self.vote.as_deref()
+    }
+
+    /// The extension's sign bytes, if there is one.
+    #[must_use]
+    pub fn extension(&self) -> Option<&[u8]> {
+        self.extension.as_deref()
+    }
+
+    /// The extension's bytes without replay protection, if they are to be signed.
+    #[must_use]
+    pub fn non_rp(&self) -> Option<&[u8]> {
+        self.non_rp.as_ref().map(RawAllowed::as_bytes)
+    }
+
+    /// The length of the longest message, in bytes.
+    #[must_use]
+    pub fn longest(&self) -> usize {
+        let all = self.vote().into_iter().chain(self.extension()).chain(self.non_rp());
+        all.map(<[u8]>::len).max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,237 @@
+//! One chain's key as this member holds it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::frost::{
+    FrostError, NonceCommitment, RawShare, SigningPackage, SigningShare, VerifyingKey,
+    VerifyingShare,
+};
+use crate::privval::{Dialect, Extension, RawAllowed, RawRefused};
+use crate::types::{
+    Algorithm, ChainId, ClusterKey, KeyId, MemberId, PublicKey, SetupHash, Signature, Threshold,
+    UnfitKey, Verifier,
+};
+
+/// The key of a chain: its public part, and this member's share if the key is split.
+pub struct ChainKey {
+    /// The chain it signs for.
+    pub chain: ChainId,
+    /// The id that identifies the key in records and messages.
+    pub id: KeyId,
+    /// The validator's public key.
+    pub public_key: PublicKey,
+    /// The same, decoded.
+    pub verifier: Verifier,
+    /// t of n: how many shares a signature needs, or how many grants a whole key.
+    pub threshold: Threshold,
+    /// Hash of members and key, included in every request to a member.
+    pub setup: SetupHash,
+    /// The generation of the shares; 0 for a whole key.
+    pub generation: u32,
+    /// All members that give shares or grants.
+    pub members: BTreeSet<MemberId>,
+    /// How the validators of this chain speak, and what the settings let them request.
+    pub dialect: Dialect,
+    /// Most bytes that the backend of a whole key signs. `None` without a limit.
+    message_limit: Option<usize>,
+    /// The shares. `None` if the key is whole: its private part is never in this module.
+    split: Option<Split>,
+}
+
+/// The shares of a split key.
+pub(crate) struct Split {
+    /// The public key, decoded for FROST.
+    verifying_key: VerifyingKey,
+    /// Every member's public share.
+    verifying_shares: BTreeMap<MemberId, VerifyingShare>,
+    /// This member's secret share.
+    pub(crate) share: SigningShare,
+}
+
+/// The public data of a whole key.
+#[derive(Clone, Debug)]
+pub struct WholeKeyInfo {
+    /// The chain it signs for.
+    pub chain: ChainId,
+    /// The validator's public key.
+    pub public_key: PublicKey,
+    /// Grants that it needs: ⌊n/2⌋+1 of n, or 1 of 1 for a node alone (I7).
+    pub grants: Threshold,
+    /// Hash of members and key.
+    pub setup: SetupHash,
+    /// All members that give grants.
+    pub members: BTreeSet<MemberId>,
+    /// Most bytes that its backend signs. `None` without a limit.
+    pub message_limit: Option<usize>,
+}
+
+/// Why a share and a member list do not form a key.
+#[derive(Debug, thiserror::Error)]
+pub enum ChainKeyError {
+    /// The member list contains no shares for the key.
+    #[error("the key of chain {0} is not split into shares")]
+    Whole(ChainId),
+    /// The threshold of the grants does not match the number of members (I7).
+    #[error("the key of chain {chain} takes {grants} grants, but there are {members} members")]
+    Majority {
+        /// The chain.
+        chain: ChainId,
+        /// Grants of members.
+        grants: Threshold,
+        /// Members.
+        members: usize,
+    },
+    /// A public key or public share does not decode.
+    #[error("the key of chain {chain} in the member list: {source}")]
+    Encoding {
+        /// The chain.
+        chain: ChainId,
+        /// What is wrong.
+        source: FrostError,
+    },
+    /// No private key can exist for the public key.
+    #[error("the key of chain {chain}: {source}")]
+    Unfit {
+        /// The chain.
+        chain: ChainId,
+        /// What is wrong.
+        source: UnfitKey,
+    },
+    /// The share is not this member's.
+    #[error(
+        "the share of chain {chain} is not that of member {me}: \
+         this home's keys/ belong to another member or another cluster"
+    )]
+    ForeignShare {
+        /// The chain.
+        chain: ChainId,
+        /// This member.
+        me: MemberId,
+    },
+}
+
+impl ChainKey {
+    /// Combines the entry in the member list with this member's share.
+    ///
+    /// # Errors
+    /// [`ChainKeyError`] if the list's encodings are bad or the share is another member's.
+    pub fn new(
+        me: MemberId,
+        listed: &ClusterKey,
+        setup: SetupHash,
+        share: SigningShare,
+    ) -> Result<Self, ChainKeyError> {
+        let chain = listed.chain.clone();
+        let threshold = listed.threshold.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
+        let encoding = |source| ChainKeyError::Encoding { chain: listed.chain.clone(), source };
+        let verifying_key = VerifyingKey::from_public_key(&listed.public_key).map_err(encoding)?;
+        let verifier = Verifier::new(&listed.public_key)
+            .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
+        let mut verifying_shares = BTreeMap::new();
+        for (&member, bytes) in &listed.verifying_shares {
+            verifying_shares.insert(member, VerifyingShare::from_bytes(bytes).map_err(encoding)?);
+        }
+        let own = listed.verifying_shares.get(&me);
+        if own != Some(&share.verifying_share().to_bytes()) {
+            return Err(ChainKeyError::ForeignShare { chain, me });
+        }
+        Ok(Self {
+            chain,
+            id: listed.public_key.id(),
+            public_key: listed.public_key.clone(),
+            verifier,
+            threshold,
+            setup,
+            generation: listed.generation,
+            members: verifying_shares.keys().copied().collect(),
+            dialect: Dialect::default(),
+            message_limit: None,
+            split: Some(Split { verifying_key, verifying_shares, share }),
+        })
+    }
+
+    /// A whole key. Its backend signs only with the receipt of a complete set of grants.
+    ///
+    /// # Errors
+    /// [`ChainKeyError`] if the public key does not decode, or if fewer than a majority of all members
+    /// would be enough (I7).
+    pub fn whole(info: WholeKeyInfo) -> Result<Self, ChainKeyError> {
+        let WholeKeyInfo { chain, public_key, grants, setup, members, message_limit } = info;
+        if usize::from(grants.n()) != members.len() {
+            let (chain, members) = (chain.clone(), members.len());
+            return Err(ChainKeyError::Majority { chain, grants, members });
+        }
+        let verifier = Verifier::new(&public_key)
+            .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
+        Ok(Self {
+            chain,
+            id: public_key.id(),
+            public_key,
+            verifier,
+            threshold: grants,
+            setup,
+            generation: 0,
+            members,
+            dialect: Dialect::default(),
+            message_limit,
+            split: None,
+        })
+    }
+
+    /// Sets how the validators of this chain speak.
+    #[must_use]
+    pub fn with_dialect(self, dialect: Dialect) -> Self {
+        Self { dialect, ..self }
+    }
+
+    /// The receipt for the raw bytes of an extension, if it has any and the settings of this member
+    /// allow them.
+    pub fn non_rp_allowed(
+        &self,
+        extension: Option<&Extension>,
+    ) -> Result<Option<RawAllowed>, RawRefused> {
+        let raw = extension.and_then(Extension::non_rp);
+        raw.map(|raw| RawAllowed::non_rp_extension(&self.dialect, raw)).transpose()
+    }
+
+    /// Most bytes that the backend of a whole key signs. `None` without a limit.
+    #[must_use]
+    pub const fn message_limit(&self) -> Option<usize> {
+        self.message_limit
+    }
+
+    /// The package of a signing set over a message.
+    ///
+    /// # Errors
+    /// [`FrostError`] as for [`SigningPackage::new`], and for a whole key.
+    pub fn package(
+        &self,
+        commitments: &BTreeMap<MemberId, NonceCommitment>,
+        message: &[u8],
+    ) -> Result<SigningPackage, FrostError> {
+        SigningPackage::new(&self.split()?.verifying_key, commitments, message)
+    }
+
+    /// I5: adds shares up to a signature that has verified over the message of the package.
+    ///
+    /// # Errors
+    /// [`FrostError`] as for [`SigningPackage::aggregate`], and for a whole key.
+    pub fn aggregate(
+        &self,
+        package: &SigningPackage,
+        shares: &BTreeMap<MemberId, RawShare>,
+    ) -> Result<Signature, FrostError> {
+        let aggregate = package.aggregate(shares, &self.split()?.verifying_shares)?;
+        Ok(Signature::new(Algorithm::Ed25519, aggregate))
+    }
+
+    pub(crate) fn split(&self) -> Result<&Split, FrostError> {
+        self.split.as_ref().ok_or(FrostError::NoSigners)
+    }
+
+    /// Whether the key is whole, so that it needs grants instead of shares.
+    #[must_use]
+    pub const fn is_whole(&self) -> bool {
+        self.split.is_none()
+    }
+}

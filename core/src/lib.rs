@@ -1,0 +1,17 @@
+#![doc = include_str!("../README.md")]
+// They panic where nobody reads any more, and wait for whoever reads slowly.
+#![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
+
+pub mod access;
+pub mod frost;
+pub mod fs;
+pub mod grants;
+pub mod key;
+pub mod participant;
+pub mod privval;
+pub mod protocol;
+pub mod recovery;
+pub mod state_current;
+pub mod types;
+pub mod verified;
+pub mod watermark;

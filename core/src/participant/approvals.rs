@@ -1,0 +1,110 @@
+//! The member's side for a whole key: it gives a grant in place of a share (I7).
+//!
+//! The critical section is the same as for shares: check, rule, write, and only then the answer
+//! (I3). A grant states that the rule of this member has agreed to these bytes. `grants` defines
+//! what a complete set of grants permits.
+
+use super::pending_response::{Caller, Payload, PendingResponse, ReadyResponse};
+use super::preconditions::{self, LocalMember};
+use super::{ChainState, Participant};
+use crate::grants::content_hash;
+use crate::privval::{Extension, sign_bytes};
+use crate::protocol::{ApprovalRequest, Failure, Grant};
+use crate::state_current::StateCurrent;
+use crate::types::{MemberId, UnixMillis};
+use crate::watermark::Record;
+
+/// Result of a request for a grant.
+pub struct Granting {
+    /// The record to write. `None` if the watermark covers these fields, or a write in flight will.
+    pub write: Option<Record>,
+    /// The answer, unless it must wait for that write.
+    pub ready: Option<ReadyResponse>,
+}
+
+impl Participant {
+    /// Applies the rule to a request for a grant. `from` is the member at the other end of the
+    /// link. The grant names this member, whatever the message contains.
+    pub fn grant(
+        &mut self,
+        caller: Caller,
+        from: MemberId,
+        request: ApprovalRequest,
+        now: UnixMillis,
+    ) -> Granting {
+        let session = request.session;
+        let fail = |failure| {
+            let ready = ReadyResponse::failure(caller, session, Vec::new(), failure);
+            Granting { write: None, ready: Some(ready) }
+        };
+        // Check key, members and incarnations (I8) before the rule.
+        let extension = self.extension_of(caller, request.extension.as_ref());
+        let state_current = match self.check_grant(caller, from, &request) {
+            Ok(state_current) => state_current,
+            Err(why) => return fail(why),
+        };
+        let extension = match extension {
+            Ok(extension) => extension,
+            Err(why) => return fail(why),
+        };
+        let Some(state) = self.chains.get_mut(&request.chain) else {
+            return fail(Failure::UnknownKey);
+        };
+        // Each member checks its own settings, whatever the coordinator allows.
+        if state.key.non_rp_allowed(extension.as_ref()).is_err() {
+            return fail(Failure::RefusedExtension);
+        }
+        // I1, I2: apply the rule. A denial needs no write.
+        let write = match state.rule(&request.fields, extension.as_ref(), now) {
+            Ok(write) => write,
+            Err(denial) => {
+                let ready = ReadyResponse::denial(caller, session, Vec::new(), denial);
+                return Granting { write: None, ready: Some(ready) };
+            }
+        };
+        // I3: the grant stays pending until the write covers it.
+        let content = content_of(state, &request, extension.as_ref());
+        let grant = Grant { coordinator: from, content, incarnation: self.incarnation };
+        let fields = request.fields;
+        let pending = PendingResponse {
+            _state_current: state_current,
+            caller,
+            session,
+            fields,
+            payload: Payload::Grant(grant),
+        };
+        Granting { write, ready: state.add_pending_response(pending) }
+    }
+
+    /// Checks everything about a request for a grant except the rule.
+    fn check_grant(
+        &self,
+        caller: Caller,
+        from: MemberId,
+        request: &ApprovalRequest,
+    ) -> Result<StateCurrent, Failure> {
+        let state = self.chains.get(&request.chain).ok_or(Failure::UnknownKey)?;
+        let local = LocalMember::of(self);
+        let (state_current, key) = preconditions::key(state, &local, request.key, request.setup)?;
+        let extension_fits = request.extension.is_none() || request.fields.may_carry_extension();
+        let both_asked = request.asked.contains_key(&self.me) && request.asked.contains_key(&from);
+        if !key.is_whole() || !extension_fits || !both_asked {
+            return Err(Failure::Malformed);
+        }
+        for (&member, &incarnation) in &request.asked {
+            preconditions::check_signer(key, &local, member, incarnation)?;
+        }
+        if state.is_busy(caller) { Err(Failure::Busy) } else { Ok(state_current) }
+    }
+}
+
+/// Hashes the bytes that are granted. They are built here from the fields, never taken from the
+/// coordinator.
+fn content_of(
+    state: &ChainState,
+    request: &ApprovalRequest,
+    extension: Option<&Extension>,
+) -> [u8; 32] {
+    let key = &state.key;
+    content_hash(&key.id, &sign_bytes(&key.chain, &request.fields), extension)
+}

@@ -1,0 +1,27 @@
+//! The highest height that others have signed, for the rule. It is looked up only if the record of
+//! this member would allow a large rise.
+
+use super::Participant;
+use crate::types::{ChainId, Height};
+use crate::verified::Verified;
+use crate::watermark::ObservedHeight;
+
+impl Participant {
+    /// Whether a height is so far above the record that only elapsed time, or an empty record,
+    /// allows it.
+    pub fn is_far_ahead(&self, chain: &ChainId, asked: Height) -> bool {
+        self.chains.get(chain).is_some_and(|state| {
+            state.record.hrs().is_none_or(|own| {
+                let rise = asked.get().saturating_sub(own.height.get());
+                u64::try_from(rise).is_ok_and(|rise| rise > state.height_jump.most)
+            })
+        })
+    }
+
+    /// Records the height of a verified signature of this chain.
+    pub fn observe(&mut self, chain: &ChainId, verified: &Verified) {
+        if let Some(state) = self.chains.get_mut(chain) {
+            state.observed = Some(ObservedHeight::of(verified.fields()).or(state.observed));
+        }
+    }
+}

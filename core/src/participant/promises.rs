@@ -1,0 +1,156 @@
+//! The member's side of a state recovery (I8): which watermarks and incarnations it reports to
+//! others, and how it adopts theirs.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::Participant;
+use crate::protocol::KnownWatermark;
+use crate::state_current::StateCurrent;
+use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
+use crate::watermark::{Elsewhere, JumpLimit, Record, Told, has_unconfirmed_limit, merge_records};
+
+impl Participant {
+    /// This member's own incarnation.
+    pub const fn incarnation(&self) -> Incarnation {
+        self.incarnation
+    }
+
+    /// Takes another incarnation, in which the disk is not proven.
+    pub const fn begin_incarnation(&mut self, incarnation: Incarnation) {
+        (self.incarnation, self.state_current) = (incarnation, None);
+    }
+
+    /// The disk is proven: from now on this member gives shares and grants.
+    pub const fn begin_signing(&mut self, state_current: StateCurrent) {
+        self.state_current = Some(state_current);
+    }
+
+    /// Another process of this member has begun a later incarnation: this one gives nothing any more.
+    pub const fn stop_signing(&mut self) {
+        self.state_current = None;
+    }
+
+    /// Whether it gives shares and grants.
+    pub const fn is_state_current(&self) -> bool {
+        self.state_current.is_some()
+    }
+
+    /// From now on it gives nothing together with an earlier incarnation of that member. A recorded one never goes down.
+    pub fn record_incarnation(&mut self, member: MemberId, incarnation: Incarnation) {
+        let recorded = self.incarnations.entry(member).or_insert(incarnation);
+        *recorded = incarnation.max(*recorded);
+    }
+
+    /// These members have left, or others have got their numbers.
+    pub fn forget_incarnations(&mut self, members: &BTreeSet<MemberId>) {
+        self.incarnations.retain(|member, _| !members.contains(member));
+    }
+
+    pub(crate) const fn incarnations(&self) -> &BTreeMap<MemberId, Incarnation> {
+        &self.incarnations
+    }
+
+    /// Every watermark of this member, including records whose write is in flight, and the H/R/S
+    /// that each file must reach before the watermarks may be reported.
+    pub fn promised(&self) -> (Vec<KnownWatermark>, Vec<(ChainId, Hrs)>) {
+        let mut all = Vec::with_capacity(self.chains.len());
+        let mut until = Vec::new();
+        for (chain, state) in &self.chains {
+            until.extend(state.record.hrs().map(|hrs| (chain.clone(), hrs)));
+            // A disk that went back has to give up shares from before the present ones, once their holders change: others
+            // may wipe theirs next, or have left with them.
+            let is_changing = state.unsettled.is_some()
+                || state.others.iter().any(|it| it.members != state.key.members);
+            let present = if is_changing { state.key.generation } else { 0 };
+            all.push(KnownWatermark::of(chain.clone(), state.key.id, &state.record, present));
+        }
+        (all, until)
+    }
+
+    /// Whether a write at or above this H/R/S has returned. Also true if the chain has stopped,
+    /// because it then gives nothing at this H/R/S.
+    pub fn is_durable(&self, chain: &ChainId, hrs: Hrs) -> bool {
+        let Some(state) = self.chains.get(chain) else { return true };
+        state.stopped || state.covers(hrs)
+    }
+
+    /// Chains whose files cannot be read, with their keys.
+    pub(crate) fn unread_chains(&self) -> Vec<(ChainId, KeyId)> {
+        let unread = self.chains.iter().filter(|(_, state)| state.unread);
+        unread.map(|(chain, state)| (chain.clone(), state.key.id)).collect()
+    }
+
+    /// How many members have to tell what stops this one; more where members may lie.
+    pub(crate) fn limit_tellers(&self) -> usize {
+        let all = self.chains.values().map(|state| state.weakest_threshold().limit_tellers());
+        all.max().unwrap_or(1)
+    }
+
+    /// Whether a chain comes back that was not served here for a while.
+    pub fn has_left_out(&self) -> bool {
+        let is_left_out = |record: &Record| record.elsewhere() == Some(Elsewhere::LeftOut);
+        self.chains.values().any(|state| is_left_out(&state.record))
+    }
+
+    pub(crate) fn keys(&self) -> Vec<(ChainId, KeyId)> {
+        self.chains.iter().map(|(chain, state)| (chain.clone(), state.key.id)).collect()
+    }
+
+    pub(crate) fn key_id(&self, chain: &ChainId) -> Option<KeyId> {
+        Some(self.chains.get(chain)?.key.id)
+    }
+
+    /// The record of a chain and key, if its file can be read, and how far above it a height may
+    /// be.
+    pub(crate) fn readable(&self, chain: &ChainId, key: &KeyId) -> Option<(&Record, JumpLimit)> {
+        let state = self.chains.get(chain).filter(|state| state.key.id == *key && !state.unread)?;
+        Some((&state.record, state.height_jump))
+    }
+
+    /// Whether too few of these answers tell a limit that this member would take.
+    pub(crate) fn has_unconfirmed_limit(
+        &self,
+        told: impl Fn(&ChainId, &KeyId) -> Vec<Told>,
+        now: UnixMillis,
+    ) -> bool {
+        self.chains.iter().any(|(chain, state)| {
+            let own = (!state.unread).then_some(&state.record);
+            has_unconfirmed_limit(own, &told(chain, &state.key.id), state.weakest_threshold(), now)
+        })
+    }
+
+    /// Takes over what the holders of former shares have signed, as `merge` does.
+    pub fn take_over(
+        &mut self,
+        chain: &ChainId,
+        records: Vec<Record>,
+        lowest: u32,
+        now: UnixMillis,
+    ) -> Option<Record> {
+        let own = self.record(chain);
+        let told: Vec<Told> =
+            records.into_iter().map(|record| Told::by_holder(record, own)).collect();
+        self.merge(chain, &told, lowest, now)
+    }
+
+    /// I8: merges the record with those of other members (`watermark::merge_records`), and gives no shares of generations before
+    /// `lowest` any more. Returns the record to write, unless the file already holds it.
+    pub(crate) fn merge(
+        &mut self,
+        chain: &ChainId,
+        told: &[Told],
+        lowest: u32,
+        now: UnixMillis,
+    ) -> Option<Record> {
+        let state = self.chains.get_mut(chain)?;
+        let own = (!state.unread).then_some(&state.record);
+        let merged = merge_records(own, told, state.weakest_threshold(), now);
+        let record = merged.unwrap_or_else(|| state.record.clone()).with_lowest(lowest);
+        // Rewrite a damaged file even if the record does not change.
+        if state.receipt.is_some() && record == state.record {
+            return None;
+        }
+        state.record = record.clone();
+        Some(record)
+    }
+}

@@ -1,0 +1,143 @@
+//! The member's side of raw bytes: takes the nonces, checks the bytes against its own settings, and
+//! gives a share.
+//!
+//! Raw bytes have no watermark, because I3 applies only to what could be a vote. [`RawAllowed`]
+//! proves that these bytes cannot be one, and only a [`RawAllowed`] is signed here.
+
+use std::sync::Arc;
+
+use tracing::debug;
+
+use super::Participant;
+use super::pending_response::Caller;
+use super::preconditions;
+use super::work::Spent;
+use crate::key::ChainKey;
+use crate::privval::{RawAllowed, RawMessage, RawRefused};
+use crate::protocol::{Failure, RawAnswer, RawAnswerBody, RawShareRequest, SessionId, SetShare};
+use crate::state_current::StateCurrent;
+use crate::types::ChainId;
+
+/// Most requests for raw bytes that may wait to be computed. Further ones are refused as busy.
+const MOST_WAITING: usize = 8;
+
+/// Spent nonces, and the raw bytes to sign with them.
+pub struct RawWork {
+    /// I8: raw bytes are not a vote, but a member that may be superseded gives no share at all.
+    _state_current: StateCurrent,
+    caller: Caller,
+    session: SessionId,
+    key: Arc<ChainKey>,
+    allowed: RawAllowed,
+    sets: Vec<Spent>,
+}
+
+/// An answer about raw bytes. Only [`Participant::compute_raw`] can put shares into it, and it
+/// requires the receipt.
+pub struct RawReadyResponse {
+    caller: Caller,
+    answer: RawAnswer,
+}
+
+impl RawReadyResponse {
+    fn new(caller: Caller, session: SessionId, sets: Vec<u32>, body: RawAnswerBody) -> Self {
+        Self { caller, answer: RawAnswer { session, sets, body } }
+    }
+
+    /// Who asked, and the answer.
+    pub fn into_parts(self) -> (Caller, RawAnswer) {
+        (self.caller, self.answer)
+    }
+}
+
+impl Participant {
+    /// Checks raw bytes against this member's own settings. `None` if it does not serve the chain.
+    pub fn allow_raw(
+        &self,
+        chain: &ChainId,
+        message: &RawMessage,
+    ) -> Option<Result<RawAllowed, RawRefused>> {
+        let state = self.chains.get(chain)?;
+        Some(RawAllowed::new(chain, &state.key.dialect, message))
+    }
+
+    /// Checks a request for raw bytes. `waiting` is the number of requests that are already
+    /// admitted. The nonces that the request names leave the pool whatever the answer is, and move
+    /// into the work: they can sign neither a vote nor other bytes (I4).
+    ///
+    /// # Errors
+    /// The answer to send instead of shares.
+    pub fn admit_raw(
+        &mut self,
+        caller: Caller,
+        request: RawShareRequest,
+        waiting: usize,
+    ) -> Result<RawWork, Box<RawReadyResponse>> {
+        let session = request.session;
+        let ids: Vec<u32> = request.sets.iter().map(|set| set.id).collect();
+        let answer = |body| Box::new(RawReadyResponse::new(caller, session, ids.clone(), body));
+        let failure = |failure| answer(RawAnswerBody::Failed(failure));
+
+        // I4: take the nonces out of the pool before any check can fail.
+        let taken = self.spend(caller, &request.sets);
+        let Some(state) = self.chains.get(&request.chain) else {
+            return Err(failure(Failure::UnknownKey));
+        };
+        let local = preconditions::LocalMember::of(self);
+        let (state_current, key) =
+            preconditions::split_key(state, &local, request.key, request.setup).map_err(failure)?;
+        preconditions::sets(key, &local, request.sets.iter()).map_err(failure)?;
+        let sets = taken.ok_or_else(|| failure(Failure::UnknownNonce))?;
+        if waiting >= MOST_WAITING {
+            return Err(failure(Failure::Busy));
+        }
+        let allowed = RawAllowed::new(&request.chain, &state.key.dialect, &request.message)
+            .map_err(|why| answer(RawAnswerBody::Refused(why.to_string())))?;
+        Ok(RawWork {
+            _state_current: state_current,
+            caller,
+            session,
+            key: Arc::clone(key),
+            allowed,
+            sets,
+        })
+    }
+
+    /// Computes the shares of an admitted request.
+    pub fn compute_raw(&self, work: RawWork) -> RawReadyResponse {
+        let RawWork { caller, session, key, allowed, sets, .. } = work;
+        let ids: Vec<u32> = sets.iter().map(Spent::set_id).collect();
+        let share = |spent: Spent| {
+            let shared = spent.share(self.me, &key, allowed.as_bytes(), &|_| None);
+            shared.map(|(share, _)| share)
+        };
+        let body = match sets.into_iter().map(share).collect::<Result<Vec<_>, _>>() {
+            Ok(shares) => {
+                log_shares(&key.chain, session, &allowed, &shares);
+                RawAnswerBody::Shares(shares)
+            }
+            Err(_) => RawAnswerBody::Failed(Failure::Malformed),
+        };
+        RawReadyResponse::new(caller, session, ids, body)
+    }
+}
+
+/// Logs one line for each share before it leaves, for audits.
+fn log_shares(chain: &ChainId, session: SessionId, allowed: &RawAllowed, shares: &[SetShare]) {
+    use sha2::{Digest as _, Sha256};
+    if !tracing::enabled!(target: "cosigner::gave", tracing::Level::DEBUG) {
+        return;
+    }
+    let content = hex::encode(Sha256::digest(allowed.as_bytes()));
+    for share in shares {
+        debug!(
+            target: "cosigner::gave",
+            %chain,
+            kind = "raw",
+            content,
+            session = hex::encode(session.0),
+            set = share.set,
+            "gave a share",
+        );
+    }
+}

@@ -1,0 +1,145 @@
+//! The shares of one admitted request: spent nonces, and the arithmetic that uses them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::pending_response::{Caller, Payload, PendingResponse, ReadyResponse};
+use crate::frost::{FrostError, NonceCommitment, Nonces, RawCommitment, SigningPackage, sign};
+use crate::key::ChainKey;
+use crate::privval::{Extension, Fields, RawAllowed, sign_bytes};
+use crate::protocol::{Failure, SessionId, SetShare, SigningSet};
+use crate::state_current::StateCurrent;
+use crate::types::{ChainId, MemberId};
+
+/// Spent nonces, and what to sign with them.
+pub struct Work {
+    /// I8: no share is computed without it.
+    pub(super) state_current: StateCurrent,
+    pub(super) caller: Caller,
+    pub(super) session: SessionId,
+    /// The key in the generation of shares that was asked for.
+    pub(super) key: Arc<ChainKey>,
+    pub(super) fields: Fields,
+    pub(super) extension: Option<Extension>,
+    /// The extension's bytes without replay protection, if this member's own settings allow them.
+    pub(super) non_rp: Option<RawAllowed>,
+    pub(super) spent: SpentSets,
+}
+
+/// The signing sets of a request with this member's nonces for them.
+pub(super) struct SpentSets {
+    pub(super) vote: Vec<Spent>,
+    pub(super) extension: Vec<Spent>,
+    pub(super) non_rp: Vec<Spent>,
+}
+
+/// One signing set with the nonces taken for it. They have left their pool and cannot be copied:
+/// signing a vote or raw bytes takes them by value (I4).
+pub(super) struct Spent {
+    pub(super) set: SigningSet,
+    pub(super) nonces: Nonces,
+    pub(super) commitment: NonceCommitment,
+}
+
+impl Work {
+    /// Who asked.
+    pub const fn caller(&self) -> Caller {
+        self.caller
+    }
+
+    /// In which session.
+    pub const fn session(&self) -> SessionId {
+        self.session
+    }
+
+    /// For which chain.
+    pub fn chain(&self) -> &ChainId {
+        &self.key.chain
+    }
+
+    /// Whether the computation is long enough to delay other requests.
+    pub fn is_long(&self) -> bool {
+        self.extension.as_ref().is_some_and(Extension::is_long)
+    }
+
+    /// The commitments of all signers in its sets.
+    pub fn commitments(&self) -> impl Iterator<Item = &RawCommitment> {
+        let SpentSets { vote, extension, non_rp } = &self.spent;
+        let sets = vote.iter().chain(extension).chain(non_rp);
+        sets.flat_map(|spent| spent.set.signers.values().map(|signer| &signer.commitment))
+    }
+
+    /// Computes the shares. The result stays closed until their watermark is on disk (I3). `known`
+    /// finds commitments that are already decoded.
+    ///
+    /// # Errors
+    /// The answer to send instead.
+    pub fn pending_response(
+        self,
+        me: MemberId,
+        known: impl Fn(&RawCommitment) -> Option<NonceCommitment>,
+    ) -> Result<PendingResponse, Box<ReadyResponse>> {
+        let (caller, session) = (self.caller, self.session);
+        let SpentSets { vote, extension, non_rp } = &self.spent;
+        let sets = vote.iter().chain(extension).chain(non_rp).map(|spent| spent.set.id).collect();
+        self.shares(me, known).map_err(|_| {
+            Box::new(ReadyResponse::failure(caller, session, sets, Failure::Malformed))
+        })
+    }
+
+    /// Builds the sign bytes from the fields, and R and the challenge from all commitments. The
+    /// share uses nothing that the coordinator has computed.
+    fn shares(
+        self,
+        me: MemberId,
+        known: impl Fn(&RawCommitment) -> Option<NonceCommitment>,
+    ) -> Result<PendingResponse, FrostError> {
+        let key = &self.key;
+        let share_all = |spent: Vec<Spent>, message: &[u8]| {
+            let share = |spent: Spent| spent.share(me, key, message, &known);
+            spent.into_iter().map(share).collect::<Result<Vec<_>, _>>()
+        };
+        let SpentSets { vote, extension, non_rp } = self.spent;
+        let shares = share_all(vote, &sign_bytes(&key.chain, &self.fields))?;
+        let extension_shares = match self.extension.filter(|_| !extension.is_empty()) {
+            Some(bytes) => share_all(extension, &bytes.sign_bytes(&key.chain, self.fields.hrs()))?,
+            None => Vec::new(),
+        };
+        let non_rp_shares = match &self.non_rp {
+            Some(allowed) => share_all(non_rp, allowed.as_bytes())?,
+            None => Vec::new(),
+        };
+        let payload = Payload::Shares { shares, extension_shares, non_rp_shares };
+        let Self { state_current, caller, session, fields, .. } = self;
+        Ok(PendingResponse { _state_current: state_current, caller, session, fields, payload })
+    }
+}
+
+impl Spent {
+    pub(super) const fn set_id(&self) -> u32 {
+        self.set.id
+    }
+
+    pub(super) fn share(
+        self,
+        me: MemberId,
+        key: &ChainKey,
+        message: &[u8],
+        known: &impl Fn(&RawCommitment) -> Option<NonceCommitment>,
+    ) -> Result<(SetShare, SigningPackage), FrostError> {
+        let (mut commitments, mut unknown) = (BTreeMap::new(), Vec::new());
+        for (&member, signer) in &self.set.signers {
+            let own = (member == me).then(|| self.commitment.clone());
+            match own.or_else(|| known(&signer.commitment)) {
+                Some(decoded) => drop(commitments.insert(member, decoded)),
+                None => unknown.push((member, signer.commitment)),
+            }
+        }
+        let (members, unknown): (Vec<MemberId>, Vec<RawCommitment>) = unknown.into_iter().unzip();
+        commitments.extend(members.into_iter().zip(RawCommitment::decode_all(&unknown)?));
+        // `check` has refused requests for shares of a whole key.
+        let package = key.package(&commitments, message)?;
+        let share = sign(self.nonces, me, &key.split()?.share, &package)?;
+        Ok((SetShare { set: self.set.id, share }, package))
+    }
+}

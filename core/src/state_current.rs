@@ -1,0 +1,230 @@
+//! Whether a disk is current (I8). A restored snapshot or a cloned disk looks like an ordinary restart, so every process must earn
+//! the receipt [`StateCurrent`] anew. Three decisions give it, each a function of values that others have read:
+//!
+//! 1. [`StateCurrent::alone`]: a node alone, if nothing on its machine contradicts its disk.
+//! 2. [`DiskAtStart::start`]: a member, if the boot record of this boot proves its disk.
+//! 3. [`Adoption::complete`]: a member that has heard enough others, and has written down what they know.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::key::ChainKey;
+use crate::types::{ChainId, KeyId, MemberId, Threshold};
+use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, file_name};
+
+/// The name of a member's incarnation records among the files of a boot record.
+pub const INCARNATIONS: &str = "incarnations";
+
+/// Receipt that the disk holds what this member last agreed to. No share and no grant is made without it.
+///
+/// ```
+/// # use cosigner_core::state_current::StateCurrent;
+/// let receipt: StateCurrent = StateCurrent::alone([], &[].into(), &[].into()).unwrap();
+/// ```
+/// ```compile_fail
+/// # use cosigner_core::state_current::StateCurrent;
+/// let receipt: StateCurrent = StateCurrent { is_alone: false };
+/// ```
+#[derive(Clone, Copy, Debug)]
+pub struct StateCurrent {
+    is_alone: bool,
+}
+
+impl StateCurrent {
+    const OF_A_MEMBER: Self = Self { is_alone: false };
+
+    /// A node alone has nobody to ask. `seen` is how often each watermark file was written, as far as anything on its machine
+    /// knows; `disk` the same of the files that are there.
+    ///
+    /// # Errors
+    /// The chains among `served` whose files have gone back in time.
+    pub fn alone<'k>(
+        served: impl IntoIterator<Item = (&'k ChainId, &'k KeyId)>,
+        seen: &BTreeMap<String, u64>,
+        disk: &BTreeMap<String, u64>,
+    ) -> Result<Self, BTreeMap<ChainId, Unproven>> {
+        let lost = served.into_iter().filter_map(|(chain, key)| {
+            let name = file_name(chain, key);
+            let why = Unproven::of(&name, *seen.get(&name)?, disk.get(&name).copied())?;
+            Some((chain.clone(), why))
+        });
+        let lost: BTreeMap<ChainId, Unproven> = lost.collect();
+        if lost.is_empty() { Ok(Self { is_alone: true }) } else { Err(lost) }
+    }
+
+    /// The receipt of a node alone counts for no key that others sign with.
+    pub(crate) fn covers(self, key: &ChainKey) -> bool {
+        !self.is_alone || key.members.len() == 1
+    }
+}
+
+/// How a process begins.
+#[derive(Clone, Copy, Debug)]
+pub enum Start {
+    /// Its disk is current.
+    StateCurrent(StateCurrent),
+    /// It must ask the other members.
+    StateRecovery(MustAsk),
+}
+
+/// What a state recovery has to do. Only [`DiskAtStart::start`] says.
+#[derive(Clone, Copy, Debug)]
+pub struct MustAsk {
+    pub(crate) needed: usize,
+    is_lost: bool,
+    pub(crate) is_operator_trusted: bool,
+}
+
+impl MustAsk {
+    /// Whether some of the own state cannot be read. The member then answers no recovery of others before its own has ended.
+    #[must_use]
+    pub const fn is_lost(self) -> bool {
+        self.is_lost
+    }
+
+    /// Whether the operator vouches for this disk: then it need not wait for answers.
+    #[must_use]
+    pub const fn is_operator_trusted(self) -> bool {
+        self.is_operator_trusted
+    }
+}
+
+/// Who can have signed with the keys of a member, as far as its disk knows.
+#[derive(Clone, Debug)]
+pub struct Holders {
+    /// This member.
+    pub me: MemberId,
+    /// Those that sign, by the member list.
+    pub present: BTreeSet<MemberId>,
+    /// Those of every generation of shares that it holds, and those before a change that has not ended.
+    pub others: BTreeSet<MemberId>,
+    /// Whether it does not know yet all that was signed before a change of holders.
+    pub is_unsettled: bool,
+}
+
+impl Holders {
+    /// So many that one of them is in every signing set. While members get shares or lose them, all that have one.
+    fn answers_needed(&self) -> usize {
+        let signers: BTreeSet<&MemberId> = self.present.union(&self.others).collect();
+        match !self.is_unsettled && signers.len() == self.present.len() {
+            true => Threshold::in_every_set(signers.len()),
+            false => signers.iter().filter(|member| ***member != self.me).count(),
+        }
+    }
+}
+
+/// What the start of a member has read, before it has written anything. The default proves nothing.
+#[derive(Debug, Default)]
+pub struct DiskAtStart<'a> {
+    /// The present boot, if there is a place for a boot record.
+    pub boot: Option<BootId>,
+    /// The boot record in the place of this start.
+    pub here: Option<&'a BootRecordContent>,
+    /// That of the last start, if it had another place.
+    pub earlier: Option<&'a BootRecordContent>,
+    /// The tag of the last start, on the disk. It is gone after a start without proof, after a command that wrote to the disk, and
+    /// after a later process in another place.
+    pub tag: Option<Tag>,
+    /// The sequence number of each watermark file that can be read, and of the [`INCARNATIONS`].
+    pub writes: BTreeMap<String, u64>,
+    /// The state was made anew, or the watermark of a served chain cannot be read.
+    pub is_lost: bool,
+    /// Some watermark file cannot be read, perhaps of a chain that is not served.
+    pub has_damaged: bool,
+    /// A served chain was handed over to another signer, or left out.
+    pub is_handed_over: bool,
+    /// The tag is that of `state trust-disk`.
+    pub is_vouched_for: bool,
+    /// The boot in which the disk was last proven, if `disk_is_never_restored` is set and can be kept to.
+    pub never_restored_since: Option<BootId>,
+}
+
+impl DiskAtStart<'_> {
+    /// Whether the member may sign at once, or whom it must ask.
+    #[must_use]
+    pub fn start(&self, holders: &Holders) -> Start {
+        // Only the others know whether the cluster signs on for a chain that was handed over.
+        let is_proven = self.is_proven() && !self.is_handed_over;
+        // After the operator's word, another machine may still have a boot record that proves an image of this disk: the others have
+        // to know that another incarnation has begun. Nobody waits for them.
+        if is_proven && !self.is_vouched_for {
+            return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
+        }
+        Start::StateRecovery(MustAsk {
+            needed: holders.answers_needed(),
+            // It could not tell others of a damaged file, whether it serves that chain or not.
+            is_lost: self.is_lost || self.has_damaged,
+            is_operator_trusted: is_proven || self.is_first_of_boot(),
+        })
+    }
+
+    /// Whether a boot record proves the disk, and none contradicts it.
+    #[must_use]
+    pub fn is_proven(&self) -> bool {
+        let Some((boot, tag)) = self.boot.zip(self.tag) else { return false };
+        let proves = |it: &BootRecordContent| {
+            it.proves(boot, &tag, &self.writes).is_ok() && self.foreign_file(it).is_none()
+        };
+        !self.is_lost && self.contradiction().is_none() && self.boot_records().any(proves)
+    }
+
+    /// Why the disk has certainly gone back in time, if a boot record says so.
+    #[must_use]
+    pub fn contradiction(&self) -> Option<Unproven> {
+        self.boot_records().find_map(|it| it.contradicts(self.boot?, &self.writes))
+    }
+
+    /// A watermark file that is not the one that a boot record has seen.
+    #[must_use]
+    pub fn foreign_file(&self, boot_record: &BootRecordContent) -> Option<&String> {
+        let mut watermarks = self.writes.iter().filter(|(name, _)| *name != INCARNATIONS);
+        watermarks.find(|(name, seq)| boot_record.is_far_behind(name, **seq)).map(|(name, _)| name)
+    }
+
+    /// Whether `disk_is_never_restored` counts: the disk is whole, was current in an earlier boot, and nothing has spoken against it
+    /// since. Within one boot the boot record decides.
+    #[must_use]
+    pub fn is_first_of_boot(&self) -> bool {
+        let Some((boot, proven_in)) = self.boot.zip(self.never_restored_since) else {
+            return false;
+        };
+        let is_whole = !self.is_lost && !self.has_damaged;
+        is_whole
+            && self.tag.is_some()
+            && proven_in != boot
+            && !self.boot_records().any(|it| it.is_of(boot))
+    }
+
+    fn boot_records(&self) -> impl Iterator<Item = &BootRecordContent> {
+        self.earlier.into_iter().chain(self.here)
+    }
+}
+
+/// What a state recovery has found, on its way to the disk. Only [`Recovery::adopt`](crate::recovery::Recovery::adopt) begins one.
+#[derive(Debug)]
+pub struct Adoption {
+    /// Chains whose watermark files are being written.
+    pub(crate) writing: BTreeSet<ChainId>,
+    /// Whether incarnations and the watermarks of chains that are not served are being written.
+    pub(crate) is_storing: bool,
+}
+
+impl Adoption {
+    /// A watermark is on disk. It must be that of the recovery, because a member writes no other meanwhile.
+    pub fn written(&mut self, receipt: &Watermarked) {
+        self.writing.remove(receipt.chain());
+    }
+
+    /// All else is on disk.
+    pub const fn stored(&mut self) {
+        self.is_storing = false;
+    }
+
+    /// The receipt, as soon as everything is on disk.
+    #[must_use]
+    pub fn complete(&self) -> Option<StateCurrent> {
+        (!self.is_storing && self.writing.is_empty()).then_some(StateCurrent::OF_A_MEMBER)
+    }
+}
+
+#[cfg(test)]
+mod tests;

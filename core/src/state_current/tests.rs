@@ -1,0 +1,96 @@
+//! The decisions that a disk is current.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{DiskAtStart, Holders, INCARNATIONS, Start, StateCurrent};
+use crate::key::{ChainKey, WholeKeyInfo};
+use crate::types::{ChainId, MemberId, PublicKey, SetupHash, Threshold};
+use crate::watermark::{BootId, BootRecordContent, Tag};
+
+const BOOT: BootId = BootId([1; 16]);
+const TAG: Tag = Tag([2; 16]);
+
+fn members(numbers: impl IntoIterator<Item = u64>) -> BTreeSet<MemberId> {
+    numbers.into_iter().map(|number| MemberId::new(number).unwrap()).collect()
+}
+
+fn writes(watermark: u64) -> BTreeMap<String, u64> {
+    [("watermark".to_owned(), watermark), (INCARNATIONS.to_owned(), 3)].into()
+}
+
+fn three() -> Holders {
+    Holders {
+        me: MemberId::FIRST,
+        present: members(1..=3),
+        others: members([]),
+        is_unsettled: false,
+    }
+}
+
+/// How a member begins whose disk is as its boot record has seen it, but for this.
+fn start(change: fn(&mut DiskAtStart<'_>)) -> &'static str {
+    let boot_record = BootRecordContent::new(BOOT, TAG, writes(100));
+    let (boot, here, tag) = (Some(BOOT), Some(&boot_record), Some(TAG));
+    let mut disk = DiskAtStart { boot, here, tag, writes: writes(100), ..DiskAtStart::default() };
+    change(&mut disk);
+    match disk.start(&three()) {
+        Start::StateCurrent(_) => "signs",
+        Start::StateRecovery(it) if it.is_operator_trusted() => "tells the others",
+        Start::StateRecovery(_) => "asks",
+    }
+}
+
+#[test]
+fn only_a_boot_record_that_fits_the_whole_disk_proves_it() {
+    assert_eq!(start(|_| {}), "signs");
+    assert_eq!(
+        start(|disk| disk.writes = writes(101)),
+        "signs",
+        "killed between disk and boot record"
+    );
+    assert_eq!(start(|disk| disk.earlier = disk.here.take()), "signs", "in another place");
+    assert_eq!(start(|disk| disk.writes = writes(99)), "asks");
+    assert_eq!(start(|disk| disk.writes = writes(1000)), "asks", "the file of another member");
+    assert_eq!(start(|disk| disk.here = None), "asks");
+    assert_eq!(start(|disk| disk.tag = None), "asks");
+    assert_eq!(start(|disk| disk.boot = Some(BootId([9; 16]))), "asks");
+    assert_eq!(start(|disk| disk.is_lost = true), "asks");
+    assert_eq!(start(|disk| disk.is_handed_over = true), "asks");
+}
+
+#[test]
+fn the_operators_word_counts_only_with_its_boot_record() {
+    assert_eq!(start(|disk| disk.is_vouched_for = true), "tells the others");
+    assert_eq!(start(|disk| (disk.is_vouched_for, disk.here) = (true, None)), "asks");
+}
+
+#[test]
+fn while_holders_change_all_of_them_must_answer() {
+    let needed = |holders: Holders| match DiskAtStart::default().start(&holders) {
+        Start::StateRecovery(must_ask) => must_ask.needed,
+        Start::StateCurrent(_) => panic!("nothing proves this disk"),
+    };
+    let five = || Holders { present: members(1..=5), others: members(1..=5), ..three() };
+    assert_eq!(needed(five()), 3);
+    assert_eq!(needed(Holders { is_unsettled: true, ..five() }), 4);
+    assert_eq!(needed(Holders { others: members([6]), ..five() }), 5);
+}
+
+#[test]
+fn the_receipt_of_a_node_alone_counts_for_no_key_of_a_cluster() {
+    let key = |n: u16| {
+        let public = ed25519_dalek::SigningKey::from_bytes(&[1; 32]).verifying_key();
+        let info = WholeKeyInfo {
+            chain: ChainId::new("c").unwrap(),
+            public_key: PublicKey::ed25519(public.to_bytes()),
+            grants: Threshold::majority(n).unwrap(),
+            setup: SetupHash([0; 32]),
+            members: members(1..=n.into()),
+            message_limit: None,
+        };
+        ChainKey::whole(info).unwrap()
+    };
+    let receipt = StateCurrent::alone([], &BTreeMap::new(), &BTreeMap::new()).unwrap();
+    assert!(receipt.covers(&key(1)));
+    assert!(!receipt.covers(&key(3)));
+}

@@ -1,0 +1,37 @@
+//! The words that every other module uses: chains, heights, steps, members, thresholds, keys.
+//!
+//! Values here are checked when they are made and cannot be changed afterwards, so a module that
+//! receives one need not check it again. Nothing here does I/O.
+
+mod chain;
+mod check_number;
+mod cluster;
+mod edition;
+mod host_port;
+mod hrs;
+mod key;
+mod line_limit;
+mod member;
+mod refusal;
+mod text;
+mod timestamp;
+mod verify;
+
+pub use chain::{ChainId, ChainIdError, TypedChainIdError};
+pub use check_number::CheckNumber;
+pub use cluster::{CertificatePin, Cluster, ClusterError, ClusterKey, Member, SetupHash};
+pub use edition::{Edition, Outdated};
+pub use host_port::HostPort;
+pub use host_port::{bind_address, without_leading_zeros};
+pub use hrs::{Height, Hrs, HrsError, Round, Step};
+pub use key::{Algorithm, KeyId, PublicKey, PublicKeyError, Signature, UnknownAlgorithm};
+pub use line_limit::{Line, LineLimit};
+pub use member::{Incarnation, MemberId, MemberIdError, Threshold, ThresholdError, always_meet};
+pub use member::{members_and_verb, name_members};
+pub use refusal::Refusal;
+pub use text::{
+    TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, text_of,
+    without_mark, without_space,
+};
+pub use timestamp::{Timestamp, TimestampError, UnixMillis};
+pub use verify::{UnfitKey, Verifier};

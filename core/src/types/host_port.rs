@@ -1,0 +1,237 @@
+//! `host:port`, as people write it.
+
+// The addresses of `core` open no socket.
+use core::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::fmt;
+use std::str::FromStr;
+
+use super::ValueError;
+
+/// A host name or IP address, and a port other than 0.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct HostPort {
+    host: String,
+    port: u16,
+}
+
+impl HostPort {
+    /// The host; an IPv6 address without its brackets.
+    #[must_use]
+    pub fn host(&self) -> &str {
+        &self.host
+    }
+
+    /// The port, 1 to 65535.
+    #[must_use]
+    pub const fn port(&self) -> u16 {
+        self.port
+    }
+
+    /// The loopback IP that this address stands for, if it does.
+    #[must_use]
+    pub fn loopback(&self) -> Option<IpAddr> {
+        if self.host == "localhost" {
+            return Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
+        }
+        self.host.parse::<IpAddr>().ok().filter(IpAddr::is_loopback)
+    }
+
+    /// What a cosigner at this address binds: the loopback address itself, else every interface of
+    /// the address family.
+    #[must_use]
+    pub fn listen(&self) -> SocketAddr {
+        let every = match self.host.parse() {
+            Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
+            _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        };
+        SocketAddr::new(self.loopback().unwrap_or(every), self.port)
+    }
+
+    /// The RPC of a CometBFT node: `http://host:port`, or `tcp://host:port`, as its own settings have it.
+    ///
+    /// # Errors
+    /// [`ValueError`].
+    pub fn of_rpc(url: &str) -> Result<Self, ValueError> {
+        let address = ["http://", "tcp://"].iter().find_map(|scheme| url.strip_prefix(scheme));
+        let address = address.map(|rest| rest.trim_end_matches('/')).filter(|it| !it.contains('/'));
+        let other = || ValueError("write http://host:port, as in http://10.0.0.1:26657".to_owned());
+        address.ok_or_else(other)?.parse()
+    }
+
+    /// Takes whatever the system may know as a host, as written. An IPv6 address must be in brackets, as in a URL.
+    pub fn of_system(text: &str) -> Option<Self> {
+        let (host, port) = text.rsplit_once(':')?;
+        let port = port.parse().ok().filter(|port| *port != 0)?;
+        let host = match host.strip_prefix('[') {
+            Some(rest) => {
+                let inner = rest.strip_suffix(']')?;
+                inner.parse::<Ipv6Addr>().ok()?;
+                inner
+            }
+            None => {
+                let fits = |c: char| c.is_ascii_graphic() && !":/@?#".contains(c);
+                Some(host).filter(|host| !host.is_empty() && host.chars().all(fits))?
+            }
+        };
+        Some(Self { host: host.to_owned(), port })
+    }
+}
+
+/// Takes what others can dial: a name, in lower case, or an IP, never "all interfaces".
+impl FromStr for HostPort {
+    type Err = ValueError;
+
+    fn from_str(text: &str) -> Result<Self, ValueError> {
+        let refused = |problem: &str| ValueError(format!("{text:?}{problem}"));
+        let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
+        if port.is_empty() {
+            return Err(refused(
+                " has no port; write host:port, as in \"10.0.0.11:2222\" or \"[fd00::11]:2222\"",
+            ));
+        }
+        // u16's own parser would take "+2222".
+        let digits = port.bytes().all(|byte| byte.is_ascii_digit());
+        let Some(port) = port.parse().ok().filter(|port| digits && *port != 0) else {
+            return Err(refused(": the port has to be 1 to 65535"));
+        };
+        if host.is_empty() {
+            return Err(refused(" has no host; write host:port"));
+        }
+        check_zeros(host, text)?;
+        let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+        let ip = match bracketed {
+            Some(inner) => inner.parse().ok().map(IpAddr::V6),
+            None => host.parse().ok().map(IpAddr::V4),
+        };
+        // 0.0.0.0 written as an IPv6 address is the same trap.
+        if host == "*" || ip.is_some_and(|ip| ip.to_canonical().is_unspecified()) {
+            return Err(refused(
+                " means every interface and cannot be dialled; write an address that the others can reach",
+            ));
+        }
+        let name = || is_name(host).then(|| host.to_ascii_lowercase());
+        let host = ip.map(|ip| ip.to_string()).or_else(name).ok_or_else(|| {
+            refused(": the host is neither a name nor an IP address (write IPv6 in brackets)")
+        })?;
+        Ok(Self { host, port })
+    }
+}
+
+fn is_name(host: &str) -> bool {
+    let label = |label: &str| {
+        (1..=63).contains(&label.len())
+            && label.chars().all(|c| c.is_ascii_alphanumeric() || c == '-' || c == '_')
+            && !label.starts_with('-')
+            && !label.ends_with('-')
+    };
+    let name = host.strip_suffix('.').unwrap_or(host);
+    // A last label of digits is a misspelt IPv4 address, not a name.
+    let number = name.rsplit('.').next().is_none_or(|l| l.chars().all(|c| c.is_ascii_digit()));
+    name.len() <= 253 && !number && name.split('.').all(label)
+}
+
+/// Reads an address to bind.
+///
+/// # Errors
+/// [`ValueError`].
+pub fn bind_address(text: &str) -> Result<SocketAddr, ValueError> {
+    check_zeros(text.rsplit_once(':').map_or(text, |(host, _)| host), text)?;
+    text.parse().map_err(|_| {
+        ValueError(format!(
+            "{text:?} is not an address to listen on; write ip:port, as in \"0.0.0.0:2222\""
+        ))
+    })
+}
+
+/// `010` is 8 to some programs, and 10 to whoever wrote it.
+fn check_zeros(host: &str, text: &str) -> Result<(), ValueError> {
+    let Some(plain) = without_leading_zeros(host) else { return Ok(()) };
+    let plain = text.replacen(host, &plain, 1);
+    Err(ValueError(format!(
+        "{text:?}: numbers with leading zeros can be read in two ways (010 as 8); write {plain:?}"
+    )))
+}
+
+/// Removes leading zeros from the numbers of an IPv4 address. Returns `None` if the system reads
+/// the address as it was meant; it takes numbers with leading zeros as octal.
+pub fn without_leading_zeros(host: &str) -> Option<String> {
+    let is_itself = |number: &str| {
+        let octal = u32::from_str_radix(number, 8).ok();
+        number == "0" || !number.starts_with('0') || octal == number.parse().ok()
+    };
+    if host.split('.').all(is_itself) {
+        return None;
+    }
+    let plain = |number: &str| {
+        let is_number = number.bytes().all(|byte| byte.is_ascii_digit());
+        is_number.then(|| number.parse::<u32>().ok()).flatten().map(|number| number.to_string())
+    };
+    let plain: Option<Vec<String>> = host.split('.').map(plain).collect();
+    plain.map(|numbers| numbers.join(".")).filter(|plain| plain != host)
+}
+
+impl fmt::Display for HostPort {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if self.host.contains(':') {
+            write!(f, "[{}]:{}", self.host, self.port)
+        } else {
+            write!(f, "{}:{}", self.host, self.port)
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[track_caller]
+    fn refused(text: &str, says: &str) {
+        let refused = text.parse::<HostPort>().unwrap_err().to_string();
+        assert!(refused.starts_with(&format!("{text:?}{says}")), "{refused}");
+    }
+
+    #[test]
+    fn reads_names_and_both_kinds_of_ip() {
+        for text in ["10.0.0.11:2222", "[fd00::11]:2222", "cosigner-1.example:1", "a:65535"] {
+            assert_eq!(text.parse::<HostPort>().unwrap().to_string(), text);
+        }
+        assert_eq!("Node-1.Example:22".parse::<HostPort>().unwrap().host(), "node-1.example");
+    }
+
+    #[test]
+    fn refuses_what_cannot_be_dialled() {
+        refused("10.0.0.1", " has no port");
+        refused("a:", " has no port");
+        refused(":2222", " has no host");
+        for text in ["0.0.0.0:2222", "*:2222", "[::]:2222", "[::ffff:0.0.0.0]:2222"] {
+            refused(text, " means every interface and cannot be dialled");
+        }
+        for text in ["a:0", "a:65536", "a:x", "a:+22"] {
+            refused(text, ": the port has to be 1 to 65535");
+        }
+        for text in ["fd00::11:2222", "10.0.0.256:1", "a b:1", "tcp://a:1", "-a:1", "a..b:1"] {
+            refused(text, ": the host is neither a name nor an IP address");
+        }
+    }
+
+    #[test]
+    fn says_what_an_address_with_leading_zeros_may_have_meant() {
+        let text = "010.000.0.11:2222";
+        let zeros = ": numbers with leading zeros can be read in two ways (010 as 8); write \"10.0.0.11:2222\"";
+        refused(text, zeros);
+        assert_eq!(bind_address(text).unwrap_err().to_string(), format!("{text:?}{zeros}"));
+        let refused = bind_address("2222").unwrap_err().to_string();
+        assert!(refused.starts_with("\"2222\" is not an address to listen on"), "{refused}");
+    }
+
+    #[test]
+    fn listens_on_the_same_loopback_address_or_on_every_interface() {
+        let listen = |text: &str| text.parse::<HostPort>().unwrap().listen().to_string();
+        assert_eq!(listen("127.0.0.5:2222"), "127.0.0.5:2222");
+        assert_eq!(listen("localhost:2222"), "127.0.0.1:2222");
+        assert_eq!(listen("[::1]:2222"), "[::1]:2222");
+        assert_eq!(listen("10.0.0.1:2222"), "0.0.0.0:2222");
+        assert_eq!(listen("[fd00::1]:2222"), "[::]:2222");
+        assert_eq!(listen("example.org:2222"), "0.0.0.0:2222");
+    }
+}

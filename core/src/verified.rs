@@ -1,0 +1,141 @@
+//! Verified signatures. Only these are ever returned (I5).
+
+use std::collections::BTreeMap;
+
+use crate::frost::{FrostError, RawShare, SigningPackage};
+use crate::key::ChainKey;
+use crate::privval::{Extension, ExtensionSignature, Fields, FieldsDiff, sign_bytes};
+use crate::types::{Hrs, MemberId, Signature, Timestamp};
+
+/// Fields and a signature that verified over their sign bytes under the validator's key.
+#[derive(Clone, Debug)]
+pub struct Verified {
+    fields: Fields,
+    signature: Signature,
+}
+
+impl Verified {
+    /// I5: verifies a signature from any source: an aggregate, a peer or the Raft state.
+    #[must_use]
+    pub fn check(key: &ChainKey, fields: &Fields, signature: &Signature) -> Option<Self> {
+        let message = sign_bytes(&key.chain, fields);
+        let accepted = key.verifier.accepts(&message, signature);
+        accepted.then(|| Self { fields: fields.clone(), signature: signature.clone() })
+    }
+
+    /// I5: adds shares up. `frost` verifies the sum over the message of the package, so that must be these fields.
+    ///
+    /// # Errors
+    /// [`FrostError`] as for [`ChainKey::aggregate`], and for a package of another message or key.
+    pub fn aggregate(
+        key: &ChainKey,
+        fields: &Fields,
+        package: &SigningPackage,
+        shares: &BTreeMap<MemberId, RawShare>,
+    ) -> Result<Self, FrostError> {
+        if !package.is_over(&key.public_key, &sign_bytes(&key.chain, fields)) {
+            return Err(FrostError::InvalidAggregate);
+        }
+        Ok(Self { fields: fields.clone(), signature: key.aggregate(package, shares)? })
+    }
+
+    /// The fields that it covers.
+    #[must_use]
+    pub const fn fields(&self) -> &Fields {
+        &self.fields
+    }
+
+    /// I5: the signature and timestamp for a request for `asked`. `None` if anything but the
+    /// timestamp differs from what was signed.
+    #[must_use]
+    pub fn answers(&self, asked: &Fields) -> Option<(Signature, Timestamp)> {
+        match self.fields.diff(asked) {
+            FieldsDiff::Identical | FieldsDiff::TimestampOnly => {
+                Some((self.signature.clone(), self.fields.timestamp()))
+            }
+            FieldsDiff::Different => None,
+        }
+    }
+
+    /// The signature, for the Raft log and reports.
+    #[must_use]
+    pub const fn signature(&self) -> &Signature {
+        &self.signature
+    }
+}
+
+/// I5 for extensions: whether each kind of bytes in the extension is signed, and nothing else.
+#[must_use]
+pub fn extension_is_signed(
+    key: &ChainKey,
+    hrs: Hrs,
+    extension: Option<&Extension>,
+    signature: Option<&ExtensionSignature>,
+) -> bool {
+    let (extension, signature) = match (extension, signature) {
+        (Some(extension), Some(signature)) => (extension, signature),
+        (None, None) => return true,
+        (Some(_), None) | (None, Some(_)) => return false,
+    };
+    let non_rp = match (extension.non_rp(), &signature.non_rp) {
+        (Some(raw), Some(signature)) => key.verifier.accepts(raw, signature),
+        (None, None) => true,
+        (Some(_), None) | (None, Some(_)) => false,
+    };
+    let message = extension.sign_bytes(&key.chain, hrs);
+    non_rp && key.verifier.accepts(&message, &signature.replay_protected)
+}
+
+#[cfg(test)]
+mod tests {
+    use getrandom::SysRng;
+
+    use super::*;
+    use crate::frost::deal::deal;
+    use crate::frost::{HedgeSecret, commit, sign};
+    use crate::privval::{Vote, VoteKind};
+    use crate::types::{ChainId, ClusterKey, Height, Round, SetupHash, Threshold};
+
+    fn prevote(height: i64) -> Fields {
+        let (height, round) = (Height::new(height).unwrap(), Round::new(0).unwrap());
+        Fields::Vote(Vote {
+            kind: VoteKind::Prevote,
+            height,
+            round,
+            block_id: None,
+            timestamp: Timestamp::GO_ZERO,
+        })
+    }
+
+    #[test]
+    fn an_aggregate_counts_only_for_the_fields_of_its_package() {
+        let threshold = Threshold::new(2, 2).unwrap();
+        let mut dealt = deal(&[3; 32], threshold, &mut SysRng).unwrap();
+        let public_shares =
+            dealt.verifying_shares.iter().map(|(member, it)| (*member, it.to_bytes()));
+        let listed = ClusterKey {
+            chain: ChainId::new("c").unwrap(),
+            public_key: dealt.public_key.clone(),
+            threshold: Some(threshold),
+            generation: 1,
+            verifying_shares: public_shares.collect(),
+        };
+        let hedge = HedgeSecret::random(&mut SysRng).unwrap();
+        let (mut nonces, mut commitments) = (BTreeMap::new(), BTreeMap::new());
+        for member in dealt.shares.keys() {
+            let (secret, public) = commit(&hedge, &mut SysRng).unwrap();
+            nonces.insert(*member, secret);
+            commitments.insert(*member, public);
+        }
+        let own = dealt.shares.remove(&MemberId::FIRST).unwrap();
+        let key = ChainKey::new(MemberId::FIRST, &listed, SetupHash([0; 32]), own).unwrap();
+        let package = key.package(&commitments, &sign_bytes(&key.chain, &prevote(5))).unwrap();
+        let share = |(member, nonces)| {
+            let share = dealt.shares.get(&member).unwrap_or(&key.split().unwrap().share);
+            (member, sign(nonces, member, share, &package).unwrap())
+        };
+        let shares = nonces.into_iter().map(share).collect();
+        assert!(Verified::aggregate(&key, &prevote(5), &package, &shares).is_ok());
+        assert!(Verified::aggregate(&key, &prevote(6), &package, &shares).is_err());
+    }
+}

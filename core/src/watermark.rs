@@ -1,0 +1,61 @@
+//! The double-sign rule, and the file that records what was signed.
+//!
+//! [`decide`] is the rule: a pure function of the record, the request and the time. The
+//! [`WatermarkFile`] stores the record. Each record is on disk before anything is released for it.
+//! The [`Watermarked`] receipt proves that (I3), and only the file can create one. The
+//! [`BootRecord`] shows whether the disk has gone back in time; in that case [`merge`] computes the
+//! new record from the peers' answers (I8). Signatures are not kept here.
+
+mod boot_record;
+#[cfg(test)]
+mod boot_record_tests;
+mod create;
+mod denial;
+mod disk;
+mod export;
+mod fault;
+mod file;
+#[cfg(test)]
+mod file_tests;
+mod import;
+mod inspect;
+mod merge;
+mod observed_height;
+mod pair;
+#[cfg(test)]
+mod repair_tests;
+mod rule;
+#[cfg(test)]
+mod rule_tests;
+mod slot;
+#[cfg(test)]
+mod slot_tests;
+
+pub use boot_record::{
+    BootId, BootRecord, BootRecordContent, BootRecordError, BootRecordLock, BootRecordSlot,
+    Sharing, Tag, Unproven,
+};
+pub use denial::Denial;
+pub use disk::{FileDisk, SlotDisk};
+pub use export::to_cometbft_state;
+pub use fault::{Fault, FileError};
+pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
+pub use file::{WatermarkFile, Watermarked};
+pub use import::{Dialect, ImportError, Verify, highest, read_state};
+pub use inspect::{list, peek};
+pub use merge::{Told, has_unconfirmed_limit, merge, merge_records};
+pub use observed_height::ObservedHeight;
+pub use rule::{Decision, Elsewhere, JumpLimit, MAX_CREDIT, Mark, Record, decide};
+pub use slot::{SLOT_BYTES, Stored, file_name};
+
+// Their names in 0.1.0.
+#[doc(hidden)]
+pub use boot_record::{
+    BootRecord as Witness, BootRecordError as WitnessError, BootRecordLock as Witnessing,
+    BootRecordSlot as WitnessSlot,
+};
+#[doc(hidden)]
+pub use {
+    file::repair::Repair as Mend, merge::merge as adopt,
+    observed_height::ObservedHeight as Sighting,
+};

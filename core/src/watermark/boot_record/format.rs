@@ -1,0 +1,113 @@
+//! The format of a boot record: a header, then one entry for each file. No entry crosses a page, so
+//! a killed process leaves each one as before or as intended. Numbers are big-endian.
+//!
+//! | bytes of the header | what |
+//! |---|---|
+//! | 0..8 | magic |
+//! | 8..10 | version |
+//! | 10..12 | number of entries |
+//! | 12..16 | zero |
+//! | 16..32 | boot id |
+//! | 32..48 | tag |
+//! | 48..80 | owner |
+//! | 80..96 | zero |
+//! | 96..128 | SHA-256 of bytes 0..96 |
+//!
+//! | bytes of an entry | what |
+//! |---|---|
+//! | 0..8 | sequence number |
+//! | 8 | length of the name |
+//! | 9..96 | name, then zero |
+//! | 96..128 | SHA-256 of bytes 0..96 |
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use sha2::{Digest as _, Sha256};
+
+use super::{BootId, BootRecordContent, Tag};
+
+/// Length of an entry, and of the header.
+pub(super) const ENTRY_BYTES: usize = 128;
+
+const MAGIC: [u8; 8] = *b"cosignwt";
+const VERSION: u16 = 1;
+const BODY_BYTES: usize = 96;
+const OWNER: Range<usize> = 48..80;
+const NAME_FIELD_BYTES: usize = 88;
+const MAX_NAME_BYTES: usize = 64;
+
+/// The name of a file, encoded for an entry.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Name([u8; NAME_FIELD_BYTES]);
+
+/// Decodes the boot record of any owner.
+pub(super) fn of_anybody(content: &[u8]) -> Option<BootRecordContent> {
+    let owner = content.get(OWNER)?.try_into().ok()?;
+    from_bytes(content, &owner)
+}
+
+/// Decodes the boot record of this owner. Returns `None` for bytes that this program would not
+/// write.
+pub(super) fn from_bytes(content: &[u8], owner: &[u8; 32]) -> Option<BootRecordContent> {
+    let (sectors, []) = content.as_chunks::<ENTRY_BYTES>() else { return None };
+    let (first, entries) = sectors.split_first()?;
+    let (_, rest) = first.split_first_chunk::<16>()?;
+    let (boot, rest) = rest.split_first_chunk()?;
+    let (boot, tag) = (BootId(*boot), Tag(*rest.first_chunk()?));
+    // This compares magic, version, number of entries, owner and checksum at once.
+    if *first != header(u16::try_from(entries.len()).ok()?, boot, tag, owner) {
+        return None;
+    }
+    let mut files = BTreeMap::new();
+    for bytes in entries {
+        let (seq, name) = read_entry(bytes)?;
+        if files.insert(name, seq).is_some() {
+            return None;
+        }
+    }
+    Some(BootRecordContent { boot, tag, files })
+}
+
+impl Name {
+    /// Returns `None` if no watermark file can have this name.
+    pub(super) fn new(name: &str) -> Option<Self> {
+        let length = u8::try_from(name.len()).ok()?;
+        if name.is_empty() || name.len() > MAX_NAME_BYTES {
+            return None;
+        }
+        Some(Self(padded(std::iter::once(length).chain(name.bytes()))))
+    }
+}
+
+/// Encodes a header.
+pub(super) fn header(entries: u16, boot: BootId, tag: Tag, owner: &[u8; 32]) -> [u8; ENTRY_BYTES] {
+    let start = MAGIC.into_iter().chain(VERSION.to_be_bytes()).chain(entries.to_be_bytes());
+    sealed(&padded(start.chain([0; 4]).chain(boot.0).chain(tag.0).chain(*owner)))
+}
+
+/// Encodes an entry.
+pub(super) fn entry(seq: u64, name: &Name) -> [u8; ENTRY_BYTES] {
+    sealed(&padded(seq.to_be_bytes().into_iter().chain(name.0)))
+}
+
+/// Decodes an entry. Only bytes that [`entry`] would write are accepted.
+fn read_entry(bytes: &[u8; ENTRY_BYTES]) -> Option<(u64, String)> {
+    let (seq, rest) = bytes.split_first_chunk()?;
+    let (length, rest) = rest.split_first()?;
+    let name = std::str::from_utf8(rest.get(..usize::from(*length))?).ok()?;
+    let seq = u64::from_be_bytes(*seq);
+    (entry(seq, &Name::new(name)?) == *bytes).then(|| (seq, name.to_owned()))
+}
+
+fn sealed(body: &[u8; BODY_BYTES]) -> [u8; ENTRY_BYTES] {
+    padded(body.iter().copied().chain(Sha256::digest(body)))
+}
+
+fn padded<const N: usize>(bytes: impl Iterator<Item = u8>) -> [u8; N] {
+    let mut padded = [0; N];
+    for (to, from) in padded.iter_mut().zip(bytes) {
+        *to = from;
+    }
+    padded
+}

@@ -1,0 +1,295 @@
+//! The watermark file: two slots, written in turn.
+//!
+//! A write goes to the slot with the older record, so the newer one stays until the write is
+//! durable. Records with an even sequence number go to slot 0, odd ones to slot 1. Two slots whose
+//! numbers do not follow each other are damage: a crash cannot leave such a file (see `slot`).
+
+pub(super) mod repair;
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+
+use super::boot_record::BootRecordSlot;
+use super::create::{both_slots, replace};
+use super::disk::{FileDisk, SlotDisk};
+use super::fault::{Fault, FileError};
+use super::pair::{check_owner, follows, newest, readable, slot_of};
+use super::rule::{Elsewhere, Record};
+use super::slot::{Stored, encode, file_name};
+use crate::fs;
+use crate::types::{ChainId, Height, Hrs, KeyId, UnixMillis};
+
+/// The open watermark file of one chain and key. It is locked, so no other process can open it.
+#[derive(Debug)]
+pub struct WatermarkFile<D: SlotDisk = FileDisk> {
+    disk: D,
+    path: PathBuf,
+    name: String,
+    current: Stored,
+    /// Set as soon as the disk is known to be current (I8).
+    boot_record: Option<BootRecordSlot>,
+    /// True during a write, and after a failed one: the content of the disk is then unknown.
+    poisoned: bool,
+}
+
+/// The receipt for a durable write that covers this height, round and step (I3). Only
+/// [`WatermarkFile`] creates one, after the write has returned.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Watermarked {
+    chain: ChainId,
+    key: KeyId,
+    hrs: Option<Hrs>,
+    seq: u64,
+}
+
+impl WatermarkFile {
+    /// Creates the file of a chain and key. It is complete and durable before it gets its name, so
+    /// a crash leaves either the whole file or none.
+    ///
+    /// # Errors
+    /// [`FileError`] if the file exists, or if the system refuses.
+    pub fn create(
+        dir: &Path,
+        chain: &ChainId,
+        key: &KeyId,
+        record: &Record,
+    ) -> Result<(), FileError> {
+        Self::create_after(dir, chain, key, record, 0)
+    }
+
+    /// The same with sequence numbers above `after`: a lost file may have been written that often.
+    ///
+    /// # Errors
+    /// [`FileError`] as for [`Self::create`].
+    pub fn create_after(
+        dir: &Path,
+        chain: &ChainId,
+        key: &KeyId,
+        record: &Record,
+        after: u64,
+    ) -> Result<(), FileError> {
+        let path = dir.join(file_name(chain, key));
+        let created = both_slots(after, chain, key, record).and_then(|content| {
+            fs::create(&path, &content).map_err(|source| match source.kind() {
+                ErrorKind::AlreadyExists => Fault::Exists,
+                _ => Fault::Io { action: "create", source },
+            })
+        });
+        created.map_err(|fault| FileError::new(&path, fault))
+    }
+
+    /// Forgets everything: replaces the record, whole or damaged, by that of a key that never
+    /// signed, without a ceiling (`state reset`). This is the only operation that lowers a
+    /// watermark, against I2. The caller guarantees that no earlier signature of the key matters
+    /// any more.
+    ///
+    /// # Errors
+    /// [`FileError`] if the file is missing, another chain's or key's, open elsewhere, or if the system
+    /// refuses.
+    pub fn reset(
+        dir: &Path,
+        chain: &ChainId,
+        key: &KeyId,
+        now: UnixMillis,
+    ) -> Result<(), FileError> {
+        let path = dir.join(file_name(chain, key));
+        let mut disk = FileDisk::open(&path)?;
+        let content = disk.read().map_err(Fault::io("read"));
+        content
+            .and_then(|content| readable(&content, chain, key))
+            .and_then(|old| replace(&path, &old, 0, chain, key, &Record::never_signed(now)))
+            .map_err(|fault| FileError::new(&path, fault))
+    }
+
+    /// Opens and locks the file of a chain and key, and makes its record durable.
+    ///
+    /// # Errors
+    /// [`FileError`] if it is missing, damaged, another chain's or key's, open elsewhere, readable
+    /// by others, or cannot be written.
+    pub fn open(
+        dir: &Path,
+        chain: &ChainId,
+        key: &KeyId,
+    ) -> Result<(Self, Record, Watermarked), FileError> {
+        let path = dir.join(file_name(chain, key));
+        let disk = FileDisk::open(&path)?;
+        Self::open_on(disk, &path, chain, key)
+    }
+}
+
+impl<D: SlotDisk> WatermarkFile<D> {
+    /// The same on any disk. `path` is used only in errors.
+    ///
+    /// # Errors
+    /// [`FileError`] as for [`WatermarkFile::open`].
+    pub fn open_on(
+        mut disk: D,
+        path: &Path,
+        chain: &ChainId,
+        key: &KeyId,
+    ) -> Result<(Self, Record, Watermarked), FileError> {
+        let error = |fault| FileError::new(path, fault);
+        let current = newest_on(&mut disk, chain, key).map_err(error)?;
+        let record = current.record.clone();
+        let (path, name) = (path.to_owned(), current.file_name());
+        let mut file = Self { disk, path, name, current, boot_record: None, poisoned: false };
+        // Write the record again: it may have been read from the page cache after a write that
+        // never reached the disk.
+        let receipt = file.put(&record).map_err(error)?;
+        Ok((file, record, receipt))
+    }
+
+    /// From now on every write is noted in the boot record (I8), beginning with the last one. Call
+    /// this only if the disk is known to be current: the rewrite at the opening proves nothing, so
+    /// it is not noted.
+    ///
+    /// # Errors
+    /// [`FileError`] if the slot belongs to another file or cannot be written. Every later write
+    /// then fails, too.
+    pub fn prove(&mut self, slot: BootRecordSlot) -> Result<(), FileError> {
+        self.set_boot_record(slot).map_err(|fault| FileError::new(&self.path, fault))
+    }
+
+    /// Writes a record, which is durable when this returns. The ceiling of the file is never lifted, whatever the record's
+    /// is: neither signing nor raising does that. But whoever writes to the file of a chain that was handed over knows what
+    /// was signed since.
+    ///
+    /// # Errors
+    /// [`FileError`] if the record is lower than the current one, or has other content at an equal
+    /// height, round and step; nothing is written then. Also if the write fails or the file is no
+    /// longer in its place; every later write then fails, too.
+    pub fn write(&mut self, record: &Record) -> Result<Watermarked, FileError> {
+        let current = &self.current.record;
+        let record = record.clone().keeping_limits_of(current);
+        let is_changed = (record.set_ceiling(), record.elsewhere())
+            != (current.set_ceiling(), current.elsewhere());
+        follows(current, &record)
+            .and_then(|()| if is_changed { self.put(&record).map(drop) } else { Ok(()) })
+            // Twice if the ceiling is another one, so that the loss of one slot does not bring the former one back.
+            .and_then(|()| self.put(&record))
+            .map_err(|fault| FileError::new(&self.path, fault))
+    }
+
+    /// Sets or removes the height above which nothing is signed. It is durable when this returns,
+    /// and written to both slots, so that the loss of one slot does not remove it.
+    ///
+    /// # Errors
+    /// [`FileError`] if a write fails, as for [`Self::write`].
+    pub fn set_ceiling(&mut self, ceiling: Option<Height>) -> Result<(), FileError> {
+        self.put_twice(&self.current.record.clone().with_ceiling(ceiling))
+    }
+
+    /// Another signer may take over: nothing is signed until somebody tells what was signed since, by [`Self::write`] or by
+    /// this. The ceiling stays. Durable and in both slots when this returns.
+    ///
+    /// # Errors
+    /// [`FileError`] if a write fails, as for [`Self::write`].
+    pub fn set_elsewhere(&mut self, elsewhere: Option<Elsewhere>) -> Result<(), FileError> {
+        self.put_twice(&self.current.record.clone().with_elsewhere(elsewhere))
+    }
+
+    fn put_twice(&mut self, record: &Record) -> Result<(), FileError> {
+        let twice = self.put(record).and_then(|_| self.put(record));
+        twice.map(|_| ()).map_err(|fault| FileError::new(&self.path, fault))
+    }
+
+    /// The name of the file, as in a boot record.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The last record known to be durable.
+    #[must_use]
+    pub const fn record(&self) -> &Record {
+        &self.current.record
+    }
+
+    /// Sequence number of the last write known to be durable.
+    #[must_use]
+    pub const fn seq(&self) -> u64 {
+        self.current.seq
+    }
+
+    /// Makes every later write to the boot record fail.
+    #[cfg(test)]
+    pub(super) fn break_boot_record(&mut self) {
+        self.boot_record = self.boot_record.take().map(BootRecordSlot::broken);
+    }
+
+    fn set_boot_record(&mut self, mut slot: BootRecordSlot) -> Result<(), Fault> {
+        if self.poisoned {
+            return Err(Fault::Poisoned);
+        }
+        self.poisoned = true;
+        if slot.name() != self.name {
+            return Err(Fault::OtherWitness { found: slot.name().to_owned() });
+        }
+        slot.note(self.current.seq).map_err(|source| Fault::Witness { source })?;
+        self.boot_record = Some(slot);
+        self.poisoned = false;
+        Ok(())
+    }
+
+    /// Writes the disk, then the boot record, then returns the receipt (I3, I8). With the boot
+    /// record first, a process killed between the two writes would need its peers at the next
+    /// start. With the receipt first, the boot record could prove a disk that has lost a signed
+    /// record.
+    fn put(&mut self, record: &Record) -> Result<Watermarked, Fault> {
+        if self.poisoned {
+            return Err(Fault::Poisoned);
+        }
+        // The next record goes to the slot that holds the older one.
+        let seq = self.current.seq.checked_add(1).ok_or(Fault::SequenceExhausted)?;
+        let next = Stored { seq, record: record.clone(), ..self.current.clone() };
+        let slot = encode(&next)?;
+        // A failure from here on leaves the file poisoned: it refuses every later write.
+        self.poisoned = true;
+        self.disk.write_slot(slot_of(seq), &slot).map_err(Fault::io("write"))?;
+        if !self.disk.is_in_place().map_err(Fault::io("look at"))? {
+            return Err(Fault::Moved);
+        }
+        if let Some(boot_record) = &mut self.boot_record {
+            boot_record.note(seq).map_err(|source| Fault::Witness { source })?;
+        }
+        self.poisoned = false;
+        self.current = next;
+        Ok(Watermarked::of(&self.current))
+    }
+}
+
+/// Returns the record of a whole file, if it belongs to this chain and key.
+fn newest_on(disk: &mut impl SlotDisk, chain: &ChainId, key: &KeyId) -> Result<Stored, Fault> {
+    let stored = newest(&disk.read().map_err(Fault::io("read"))?)?;
+    check_owner(&stored, chain, key)?;
+    Ok(stored)
+}
+
+impl Watermarked {
+    pub(crate) const fn chain(&self) -> &ChainId {
+        &self.chain
+    }
+
+    /// Whether the write covers this height, round and step of this chain and key.
+    #[must_use]
+    pub fn covers(&self, chain: &ChainId, key: &KeyId, hrs: Hrs) -> bool {
+        self.chain == *chain && self.key == *key && self.hrs.is_some_and(|written| hrs <= written)
+    }
+
+    /// Height, round and step written, `None` if the key has never signed.
+    #[must_use]
+    pub const fn hrs(&self) -> Option<Hrs> {
+        self.hrs
+    }
+
+    /// Sequence number of the write.
+    #[must_use]
+    pub const fn seq(&self) -> u64 {
+        self.seq
+    }
+
+    fn of(stored: &Stored) -> Self {
+        let Stored { chain, key, seq, record } = stored;
+        Self { chain: chain.clone(), key: *key, hrs: record.hrs(), seq: *seq }
+    }
+}

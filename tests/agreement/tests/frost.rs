@@ -1,0 +1,335 @@
+//! The same sessions here and in `frost-ed25519`, in one another's place.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+
+use cosigner::frost::deal::{Dealt, deal};
+use cosigner::frost::dkg::{Dealing, Plan, SharePart};
+use cosigner::frost::{
+    HedgeSecret, RawCommitment, RawShare, SigningPackage, VerifyingKey, commit, sign,
+};
+use cosigner::types::{MemberId, Threshold};
+use curve25519_dalek::edwards::CompressedEdwardsY;
+use curve25519_dalek::scalar::Scalar;
+use frost_ed25519 as zf;
+use proptest::prelude::*;
+use rand_core::{TryCryptoRng, TryRng};
+use sha2::{Digest as _, Sha512};
+
+/// A generator for tests: the same seed gives the same run.
+struct Seeded {
+    seed: u64,
+    drawn: u64,
+}
+
+impl Seeded {
+    fn new(seed: u64) -> Self {
+        Self { seed, drawn: 0 }
+    }
+
+    fn fill(&mut self, bytes: &mut [u8]) {
+        for chunk in bytes.chunks_mut(64) {
+            self.drawn += 1;
+            let block = Sha512::new()
+                .chain_update(self.seed.to_le_bytes())
+                .chain_update(self.drawn.to_le_bytes())
+                .finalize();
+            chunk.copy_from_slice(&block[..chunk.len()]);
+        }
+    }
+
+    fn number(&mut self) -> u64 {
+        let mut bytes = [0; 8];
+        self.fill(&mut bytes);
+        u64::from_le_bytes(bytes)
+    }
+}
+
+impl TryRng for Seeded {
+    type Error = Infallible;
+
+    fn try_next_u32(&mut self) -> Result<u32, Infallible> {
+        Ok(self.number() as u32)
+    }
+
+    fn try_next_u64(&mut self) -> Result<u64, Infallible> {
+        Ok(self.number())
+    }
+
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), Infallible> {
+        self.fill(bytes);
+        Ok(())
+    }
+}
+
+impl TryCryptoRng for Seeded {}
+
+fn id(number: u64) -> MemberId {
+    MemberId::new(number).unwrap()
+}
+
+fn dealt(t: u16, n: u16) -> Dealt {
+    deal(&[42; 32], Threshold::new(t, n).unwrap(), &mut Seeded::new(1)).unwrap()
+}
+
+fn key(dealt: &Dealt) -> VerifyingKey {
+    VerifyingKey::from_public_key(&dealt.public_key).unwrap()
+}
+
+impl rand_core_06::RngCore for Seeded {
+    fn next_u32(&mut self) -> u32 {
+        self.number() as u32
+    }
+
+    fn next_u64(&mut self) -> u64 {
+        self.number()
+    }
+
+    fn fill_bytes(&mut self, bytes: &mut [u8]) {
+        self.fill(bytes);
+    }
+
+    fn try_fill_bytes(&mut self, bytes: &mut [u8]) -> Result<(), rand_core_06::Error> {
+        self.fill(bytes);
+        Ok(())
+    }
+}
+
+impl rand_core_06::CryptoRng for Seeded {}
+
+fn zf_id(member: MemberId) -> zf::Identifier {
+    member.get().try_into().unwrap()
+}
+
+/// Key material of `dealt` as `frost-ed25519` has it.
+struct Theirs {
+    packages: BTreeMap<MemberId, zf::keys::KeyPackage>,
+    public: zf::keys::PublicKeyPackage,
+}
+
+fn theirs(dealt: &Dealt, t: u16) -> Theirs {
+    let key = zf::VerifyingKey::deserialize(dealt.public_key.as_bytes()).unwrap();
+    let verifying = |member| {
+        let bytes = dealt.verifying_shares[member].to_bytes();
+        zf::keys::VerifyingShare::deserialize(&bytes).unwrap()
+    };
+    let packages = dealt.shares.iter().map(|(member, share)| {
+        let share = zf::keys::SigningShare::deserialize(share.to_bytes().as_slice()).unwrap();
+        let package = zf::keys::KeyPackage::new(zf_id(*member), share, verifying(member), key, t);
+        (*member, package)
+    });
+    let shares = dealt.shares.keys().map(|member| (zf_id(*member), verifying(member)));
+    Theirs {
+        packages: packages.collect(),
+        public: zf::keys::PublicKeyPackage::new(shares.collect(), key, Some(t)),
+    }
+}
+
+/// An eighth of both points, as ours travel.
+fn raw(commitments: &zf::round1::SigningCommitments) -> RawCommitment {
+    let eighth = Scalar::from(8_u8).invert();
+    let halves = [commitments.hiding(), commitments.binding()].map(|half| {
+        let point = CompressedEdwardsY::from_slice(&half.serialize().unwrap()).unwrap();
+        (point.decompress().unwrap() * eighth).compress().to_bytes()
+    });
+    RawCommitment(halves.as_flattened().try_into().unwrap())
+}
+
+/// Both points, of which an eighth has travelled.
+fn commitments_as_theirs(raw: RawCommitment) -> zf::round1::SigningCommitments {
+    let [hiding, binding] = [&raw.0[..32], &raw.0[32..]].map(|half| {
+        let point = CompressedEdwardsY::from_slice(half).unwrap().decompress().unwrap();
+        zf::round1::NonceCommitment::deserialize(point.mul_by_cofactor().compress().as_bytes())
+            .unwrap()
+    });
+    zf::round1::SigningCommitments::new(hiding, binding)
+}
+
+/// One session of `signers` in which the members of `ours` are this module and the others are
+/// `frost-ed25519`. Both aggregate.
+fn mixed_session(
+    dealt: &Dealt,
+    t: u16,
+    signers: &[MemberId],
+    ours: u32,
+    message: &[u8],
+    seed: u64,
+) -> [u8; 64] {
+    let is_ours = |member: MemberId| ours >> member.get() & 1 == 1;
+    let mut rng = Seeded::new(seed);
+    let hedge = HedgeSecret::random(&mut rng).unwrap();
+    let theirs = theirs(dealt, t);
+
+    let (mut our_nonces, mut their_nonces) = (BTreeMap::new(), BTreeMap::new());
+    let mut commitments = BTreeMap::new();
+    for member in signers {
+        if is_ours(*member) {
+            let (secret, public) = commit(&hedge, &mut rng).unwrap();
+            our_nonces.insert(*member, secret);
+            commitments.insert(*member, public);
+        } else {
+            let share = theirs.packages[member].signing_share();
+            let (secret, public) = zf::round1::commit(share, &mut rng);
+            their_nonces.insert(*member, secret);
+            commitments.insert(*member, raw(&public).decode().unwrap());
+        }
+    }
+    let package = SigningPackage::new(&key(dealt), &commitments, message).unwrap();
+    let public =
+        commitments.iter().map(|(member, it)| (zf_id(*member), commitments_as_theirs(it.raw())));
+    let their_package = zf::SigningPackage::new(public.collect(), message);
+
+    // With these commitments only one share of a member verifies: each side takes what the other would have made.
+    let (mut shares, mut their_shares) = (BTreeMap::new(), BTreeMap::new());
+    for member in signers {
+        let keys = &theirs.packages[member];
+        let bytes = match our_nonces.remove(member) {
+            Some(nonces) => sign(nonces, *member, &dealt.shares[member], &package).unwrap(),
+            None => {
+                let share = zf::round2::sign(&their_package, &their_nonces[member], keys).unwrap();
+                RawShare(share.serialize().try_into().unwrap())
+            }
+        };
+        let share = zf::round2::SignatureShare::deserialize(&bytes.0).unwrap();
+        frost_core::verify_signature_share(
+            zf_id(*member),
+            keys.verifying_share(),
+            &share,
+            &their_package,
+            keys.verifying_key(),
+        )
+        .unwrap();
+        package.verify_share(*member, &dealt.verifying_shares[member], bytes).unwrap();
+        their_shares.insert(zf_id(*member), share);
+        shares.insert(*member, bytes);
+    }
+    let signature = package.aggregate(&shares, &dealt.verifying_shares).unwrap();
+    let their_signature = zf::aggregate(&their_package, &their_shares, &theirs.public).unwrap();
+    assert_eq!(signature.as_slice(), their_signature.serialize().unwrap());
+    key(dealt).verify(message, &signature).unwrap();
+    signature
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 48, failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn frost_ed25519_makes_the_same_shares_and_takes_ours(
+        (t, n) in (2..=9_u16).prop_flat_map(|n| (n / 2 + 1..=n, Just(n))),
+        order in any::<[u64; 9]>(),
+        more in 0..3_u16,
+        ours in any::<u32>(),
+        message in prop::collection::vec(any::<u8>(), 0..300),
+        key_seed in any::<[u8; 32]>(),
+        seed in any::<u64>(),
+    ) {
+        let dealt =
+            deal(&key_seed, Threshold::new(t, n).unwrap(), &mut Seeded::new(seed)).unwrap();
+        let mut members: Vec<_> = dealt.shares.keys().copied().collect();
+        members.sort_by_key(|member| order[usize::from(member.get()) - 1]);
+        members.truncate(usize::from(t + more));
+        mixed_session(&dealt, t, &members, ours, &message, seed ^ 1);
+    }
+}
+
+#[test]
+fn frost_ed25519_agrees_for_the_largest_cluster() {
+    let dealt = dealt(8, 15);
+    let members: Vec<_> = dealt.shares.keys().copied().collect();
+    for (index, signers) in [&members[..8], &members[7..], &members[..]].into_iter().enumerate() {
+        mixed_session(&dealt, 8, signers, 0x5555, b"fifteen", index as u64);
+    }
+}
+
+#[test]
+fn frost_ed25519_refuses_the_shares_that_we_refuse() {
+    let dealt = dealt(2, 3);
+    let theirs = theirs(&dealt, 2);
+    let mut rng = Seeded::new(5);
+    let hedge = HedgeSecret::random(&mut rng).unwrap();
+    let [one, three] = [(); 2].map(|()| commit(&hedge, &mut rng).unwrap());
+    let commitments = BTreeMap::from([(id(1), one.1), (id(3), three.1)]);
+    let public =
+        commitments.iter().map(|(member, it)| (zf_id(*member), commitments_as_theirs(it.raw())));
+    let their_package = zf::SigningPackage::new(public.collect(), b"message");
+    let package = SigningPackage::new(&key(&dealt), &commitments, b"message").unwrap();
+    let share = |(member, nonces)| {
+        (member, sign(nonces, member, &dealt.shares[&member], &package).unwrap())
+    };
+    let mut shares = BTreeMap::from([(id(1), one.0), (id(3), three.0)].map(share));
+    shares.get_mut(&id(3)).unwrap().0[0] ^= 1;
+    let ours = package.aggregate(&shares, &dealt.verifying_shares).unwrap_err();
+    let their_shares = shares.iter().map(|(member, share)| {
+        (zf_id(*member), zf::round2::SignatureShare::deserialize(&share.0).unwrap())
+    });
+    let their_error =
+        zf::aggregate(&their_package, &their_shares.collect(), &theirs.public).unwrap_err();
+    assert_eq!(ours.culprits(), &BTreeSet::from([id(3)]));
+    assert_eq!(their_error.culprits(), [zf_id(id(3))]);
+}
+
+/// Member 1 is this module, the other two are `frost-ed25519`.
+#[test]
+fn frost_ed25519_generates_a_key_together_with_us() {
+    let mut rng = Seeded::new(11);
+    let (me, others) = (id(1), [id(2), id(3)]);
+    let receivers = BTreeSet::from([id(1), id(2), id(3)]);
+    let plan = Plan::new_key([0; 32], Threshold::new(2, 3).unwrap(), receivers).unwrap();
+
+    // Round 1: what everybody gets.
+    let (dealing, mut dealt) = plan.deal(me, None, &mut rng).unwrap();
+    let bytes = dealing.to_bytes();
+    let (points, proof) = bytes.split_at(64);
+    let commitment = zf::keys::VerifiableSecretSharingCommitment::deserialize(points.chunks(32));
+    let ours = zf::keys::dkg::round1::Package::new(
+        commitment.unwrap(),
+        zf::Signature::deserialize(proof).unwrap(),
+    );
+    let mut packages = BTreeMap::from([(zf_id(me), ours)]);
+    let (mut dealings, mut secrets) = (BTreeMap::from([(me, dealing)]), BTreeMap::new());
+    for member in others {
+        let (secret, package) = zf::keys::dkg::part1(zf_id(member), 3, 2, &mut rng).unwrap();
+        let points = package.commitment().serialize_whole().unwrap();
+        let proof = package.proof_of_knowledge().serialize().unwrap();
+        let dealing = Dealing::from_bytes(&plan, &[points, proof].concat()).unwrap();
+        dealings.insert(member, dealing);
+        packages.insert(zf_id(member), package);
+        secrets.insert(member, secret);
+    }
+    let transcript = plan.transcript(dealings).unwrap();
+
+    // Round 2: a secret part from each to each.
+    let mut parts = BTreeMap::from([(me, dealt.remove(&me).unwrap())]);
+    let mut their_parts: BTreeMap<MemberId, BTreeMap<_, _>> = BTreeMap::new();
+    let mut waiting = BTreeMap::new();
+    for (member, secret) in secrets {
+        let mut received = packages.clone();
+        received.remove(&zf_id(member));
+        let (secret, sent) = zf::keys::dkg::part2(secret, &received).unwrap();
+        for (receiver, package) in sent {
+            if receiver == zf_id(me) {
+                let bytes = package.signing_share().serialize().try_into().unwrap();
+                parts.insert(member, SharePart::from_bytes(&bytes).unwrap());
+            } else {
+                let other = others.into_iter().find(|other| zf_id(*other) == receiver).unwrap();
+                their_parts.entry(other).or_default().insert(zf_id(member), package);
+            }
+        }
+        let ours = zf::keys::SigningShare::deserialize(dealt[&member].to_bytes().as_slice());
+        let ours = zf::keys::dkg::round2::Package::new(ours.unwrap());
+        their_parts.entry(member).or_default().insert(zf_id(me), ours);
+        waiting.insert(member, (secret, received));
+    }
+
+    // All have the same key and public shares.
+    transcript.signing_share(me, &parts).unwrap();
+    for (member, (secret, received)) in waiting {
+        let (_, public) = zf::keys::dkg::part3(&secret, &received, &their_parts[&member]).unwrap();
+        let key = public.verifying_key().serialize().unwrap();
+        assert_eq!(key, transcript.public_key().as_bytes());
+        for (receiver, share) in transcript.verifying_shares() {
+            let theirs = public.verifying_shares()[&zf_id(*receiver)].serialize().unwrap();
+            assert_eq!(theirs, share.to_bytes());
+        }
+    }
+}

@@ -1,0 +1,108 @@
+//! The same connection with libp2p at the other end, and the same ids.
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner::privval::noise::{Identity, PeerId, greet};
+use libp2p_core::upgrade::InboundConnectionUpgrade as _;
+use libp2p_identity::Keypair;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, split};
+use tokio_util::compat::{FuturesAsyncReadCompatExt as _, TokioAsyncReadCompatExt as _};
+
+use super::tcp;
+
+fn secp256k1(byte: u8) -> Identity {
+    let value = BASE64.encode([byte; 32]);
+    let file =
+        format!(r#"{{"priv_key": {{"type": "tendermint/PrivKeySecp256k1", "value": "{value}"}}}}"#);
+    Identity::parse(file.as_bytes()).unwrap()
+}
+
+async fn send(mut writer: impl AsyncWrite + Unpin, data: &[u8]) {
+    let sizes = [1, 7, 1000, 65519, 65520, 70_001, 200_003, 16, 65535];
+    let mut rest = data;
+    for size in sizes.into_iter().cycle() {
+        let (part, more) = rest.split_at(size.min(rest.len()));
+        writer.write_all(part).await.unwrap();
+        if more.is_empty() {
+            break;
+        }
+        rest = more;
+    }
+    writer.flush().await.unwrap();
+}
+
+async fn receive(mut reader: impl AsyncRead + Unpin, data: &[u8]) {
+    let mut received = Vec::new();
+    for size in [3, 65519, 1, 4096, 100_000].into_iter().cycle() {
+        let mut part = vec![0; size.min(data.len() - received.len())];
+        reader.read_exact(&mut part).await.unwrap();
+        received.extend_from_slice(&part);
+        if received.len() == data.len() {
+            break;
+        }
+    }
+    assert!(received == data);
+}
+
+/// The same keys as libp2p has them.
+fn keypairs(byte: u8) -> [(Keypair, Identity); 2] {
+    let secret = libp2p_identity::secp256k1::SecretKey::try_from_bytes([byte; 32]).unwrap();
+    [
+        (
+            Keypair::ed25519_from_bytes([byte; 32]).unwrap(),
+            Identity::from_seed(&[byte; 32]).unwrap(),
+        ),
+        (libp2p_identity::secp256k1::Keypair::from(secret).into(), secp256k1(byte)),
+    ]
+}
+
+/// libp2p's own responder: who has dialled it, and the stream.
+async fn libp2p<S>(
+    stream: S,
+    identity: &Keypair,
+) -> Result<(PeerId, impl AsyncRead + AsyncWrite + Unpin), libp2p_noise::Error>
+where
+    S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    let config = libp2p_noise::Config::new(identity)?;
+    let (peer, stream) = config.upgrade_inbound(stream.compat(), "/noise").await?;
+    Ok((peer.to_string().parse().unwrap(), stream.compat()))
+}
+
+#[tokio::test]
+async fn speaks_with_libp2p_and_carries_two_mebibytes_both_ways_in_odd_pieces() {
+    for (theirs, same) in keypairs(1) {
+        let (dialled, accepted) = tcp().await;
+        let (ours, (reader, writer)) = (Identity::from_seed(&[7; 32]).unwrap(), split(dialled));
+        let dial = async { greet(reader, writer).await?.authenticate(&ours, same.peer_id()).await };
+        let shaken = tokio::join!(dial, libp2p(accepted, &theirs));
+        let (reader, writer) = shaken.0.unwrap();
+        let (found, far) = shaken.1.unwrap();
+        assert_eq!(found, *ours.peer_id(), "who libp2p says has dialled");
+        let (far_reader, far_writer) = split(far);
+        let there: Vec<u8> = (0..2_u32 << 20).map(|number| (number % 251) as u8).collect();
+        let back: Vec<u8> = there.iter().rev().copied().collect();
+        tokio::join!(
+            send(writer, &there),
+            receive(far_reader, &there),
+            send(far_writer, &back),
+            receive(reader, &back),
+        );
+    }
+}
+
+/// In the handshake each side reads the other's encoded key, and verifies a signature of it.
+#[tokio::test]
+async fn agrees_with_libp2p_on_both_kinds_of_keys() {
+    for (theirs, same) in (1..=20).flat_map(keypairs) {
+        let id = theirs.public().to_peer_id().to_string();
+        assert_eq!(same.peer_id().to_string(), id);
+        assert_eq!(id.parse(), Ok(*same.peer_id()));
+        let (near, far) = duplex(4096);
+        let (reader, writer) = split(near);
+        let dial = async { greet(reader, writer).await?.authenticate(&same, same.peer_id()).await };
+        let (dialled, accepted) = tokio::join!(dial, libp2p(far, &theirs));
+        dialled.unwrap();
+        assert_eq!(accepted.unwrap().0, *same.peer_id());
+    }
+}

@@ -159,4 +159,7 @@ fn shards_become_shares_that_go_on_above_the_old_state_and_shards_again() {
         let said = self::import(&next, id, shard, &["--state-height", "5003"]).unwrap();
         assert_eq!(said.contains(&dealt.public_key.base64()), id == 3, "{said}");
     }
+    // Horcrux may have signed since: the same height is not named again without a warning.
+    fs::remove_file(cluster.directory().join("1_shard.json")).unwrap();
+    assert!(export(&cluster, 1).1.contains("If another signer has signed since"));
 }

@@ -31,6 +31,7 @@ fn a_ceiling_is_set_shown_changed_and_cleared() {
     let done = ceremony.state(1, &["ceiling", "--chain-id", CHAIN, "--height", "12000"]).done();
     assert!(done.contains("ceiling before: 20000\nceiling now: 12000\n"), "{done}");
     assert!(done.contains("signs nothing at all any more"), "{done}");
+    assert!(done.contains("The next signer must not begin right above this ceiling"), "{done}");
     let done = ceremony.state(1, &["ceiling", "--clear"]).done();
     assert!(done.contains("ceiling before: 12000\nceiling now: none\n"), "{done}");
     assert_eq!(shown(&ceremony)["ceiling"], Value::Null);

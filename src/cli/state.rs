@@ -25,7 +25,7 @@ use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile};
 use super::Failure;
 use super::address::{chain_id, unknown_chain, which_chain};
 pub(super) use confirm::confirm;
-pub(super) use export::{hand_over, is_current};
+pub(super) use export::{hand_over, is_current, signed_elsewhere};
 pub(super) use import::read_state_file;
 
 /// The watermark: the highest height, round and step that this cosigner has agreed to sign

@@ -11,6 +11,7 @@ use crate::cli::state::{hand_over, is_current};
 use crate::home::{Home, take_state};
 use crate::keystore::{ShareContent, ShareHead, seal_share};
 use crate::types::ChainId;
+use crate::watermark::peek;
 
 /// Write this home's share of one chain's key to a file, under a passphrase
 ///
@@ -45,19 +46,23 @@ pub(in crate::cli) struct Args {
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let chain = &args.chain_id;
-    if args.to.is_some() {
-        // Whatever refuses does so before the chain counts as handed over.
-        let (taken, _) = prepare(home, args, chain)?;
-        taken.list.keys().get(chain).map_or(Ok(()), horcrux::check_numbers)?;
-        drop(taken);
-        // Another program signs with it next.
-        let taken = take_state(home)?;
-        if let Some(key) = taken.keys.get(chain) {
-            let is_proven = is_current(home, &taken, chain, args.disk_is_never_restored)?;
-            hand_over(home, &taken, chain, key, is_proven)?;
-        }
+    if args.to.is_none() {
+        return export(home, args, chain);
     }
-    export(home, args, chain)
+    // Whatever refuses does so before the chain counts as handed over.
+    let (taken, out) = prepare(home, args, chain)?;
+    taken.list.keys().get(chain).map_or(Ok(()), horcrux::check_numbers)?;
+    let held = taken.keystore.keys(&taken.list, [chain])?;
+    let held = held.get(chain).ok_or_else(|| no_share(chain, ""))?;
+    let (me, record) = (taken.me, peek(&home.watermarks(), chain, &held.public_key.id())?.record);
+    drop(taken);
+    // Another program signs with it next.
+    let taken = take_state(home)?;
+    if let Some(key) = taken.keys.get(chain) {
+        let is_proven = is_current(home, &taken, chain, args.disk_is_never_restored)?;
+        hand_over(home, &taken, chain, key, is_proven)?;
+    }
+    horcrux::export(me, chain, held, &record, &out)
 }
 
 fn out_of(args: &Args, chain: &ChainId) -> PathBuf {
@@ -90,11 +95,6 @@ fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(TakenHome, Path
 fn export(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
     let (taken, out) = prepare(home, args, chain)?;
     let no_share = |why| no_share(chain, why);
-    if args.to == Some(Program::Horcrux) {
-        let held = taken.keystore.keys(&taken.list, [chain])?;
-        let held = held.get(chain).ok_or_else(|| no_share(""))?;
-        return horcrux::export(home, &taken, chain, held, &out);
-    }
     let settings = tables_of(&taken, chain).ok_or_else(|| {
         no_share(
             ": cosigner.toml has no [[chain]] for it; put that back first, it goes with the share",

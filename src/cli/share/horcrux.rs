@@ -9,11 +9,10 @@ use zeroize::Zeroizing;
 
 use super::write;
 use crate::cli::Failure;
-use crate::cli::add_chain::TakenHome;
 use crate::cli::address::describe;
 use crate::cli::keygen::next_steps;
 use crate::cli::reshare::{follow, key, show};
-use crate::cli::state::{now, read_state_file, words};
+use crate::cli::state::{now, read_state_file, signed_elsewhere, words};
 use crate::config::Bech32Prefix;
 use crate::frost::SigningShare;
 use crate::fs::read_text;
@@ -161,22 +160,21 @@ pub(super) fn check_numbers(listed: &ClusterKey) -> Result<(), Failure> {
 
 /// Writes this member's share as a shard of Horcrux.
 pub(super) fn export(
-    home: &Home,
-    taken: &TakenHome,
+    me: MemberId,
     chain: &ChainId,
     held: &HeldShare,
+    record: &Record,
     out: &Path,
 ) -> Result<(), Failure> {
     let share = held.share.to_bytes();
     let pub_key = BASE64.encode([PROTOBUF.as_slice(), held.public_key.as_bytes()].concat());
     let private_shard = Zeroizing::new(BASE64.encode(share.as_slice()));
-    let id = taken.me.get().into();
+    let id = me.get().into();
     let file = ShardFile { pub_key: &pub_key, private_shard: &private_shard, id };
     // Numbers and texts can always be encoded.
     let text = Zeroizing::new(serde_json::to_vec(&file).unwrap_or_default());
-    let signed = peek(&home.watermarks(), chain, &held.public_key.id())?.record.hrs();
     // Horcrux signs at the height that it is set to.
-    let next = signed.map_or(1, |hrs| hrs.height.get().saturating_add(1));
+    let next = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
     write(out, &text)?;
     crate::cli::print(&format!(
         "The share of member {me} of chain {chain} is in {out}, in clear text. {t} such files of different members are the key.\n\
@@ -185,8 +183,8 @@ pub(super) fn export(
          1. Stop the cosigners of all members, and keep them from starting again. They do not know what Horcrux signs: both at once \
          are a double sign.\n\
          2. Set the state of every Horcrux to the highest height that any member names here. This one names {next}:\n    \
-         horcrux state set {chain} {next}\n",
-        me = taken.me,
+         horcrux state set {chain} {next}\n{warning}",
+        warning = signed_elsewhere(record),
         out = out.display(),
         t = held.threshold.t(),
         generation = held.generation,

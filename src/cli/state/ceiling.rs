@@ -65,7 +65,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     );
     let signed = record.hrs().map(|hrs| hrs.height);
     if args.height.is_some_and(|ceiling| signed > Some(ceiling)) {
-        text.push_str("The watermark is above it: this cosigner signs nothing at all any more.\n");
+        text.push_str(
+            "WARNING: the watermark is above it, so this cosigner signs nothing at all any more. The next signer must not begin \
+             right above this ceiling: it would sign again what was signed since. Give it a height that the chain has not reached.\n",
+        );
     }
     text.push_str(if_member(&taken, ASKS_NEXT));
     // `None` is no ceiling, the highest that there is.

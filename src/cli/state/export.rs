@@ -225,6 +225,17 @@ fn members(home: &Home, chain: &ChainId) -> Result<Option<Threshold>, Failure> {
     Ok(listed.or_else(majority))
 }
 
+/// The warning that belongs to an export of this record, if another signer may have had the chain.
+pub(in crate::cli) const fn signed_elsewhere(record: &Record) -> &'static str {
+    match record.ceiling() {
+        Some(_) => {
+            "WARNING: it was handed over before this, or has a ceiling. If another signer has signed since, do not go on from here, but \
+             from the state of that signer, or from a height that the chain has not reached.\n"
+        }
+        None => "",
+    }
+}
+
 /// What the reader must know of the file.
 fn notes(
     chain: &ChainId,
@@ -234,11 +245,7 @@ fn notes(
     cluster: Option<Threshold>,
 ) -> String {
     let mut text = format!("chain {chain}: {}\n", words(hrs));
-    if record.elsewhere().is_some() {
-        text.push_str(
-            "It was handed over before this: if another signer has signed since, do not use this file, but that signer's.\n",
-        );
-    }
+    text.push_str(signed_elsewhere(record));
     if hrs > record.hrs() {
         text.push_str(
             "That is a signature of this key that the other cosigners have replicated; this one's own watermark is lower.\n",

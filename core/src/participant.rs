@@ -25,7 +25,7 @@ use rand_core::TryCryptoRng;
 use crate::frost::{FrostError, HedgeSecret, NonceCommitment, RawCommitment, commit};
 use crate::key::ChainKey;
 use crate::privval::{Extension, Fields};
-use crate::protocol::{Carried, Failure, KnownSigners, ShareRequest, SigningSet};
+use crate::protocol::{Carried, Failure, KnownSigners, Part, ShareRequest, SigningSet};
 use crate::state_current::StateCurrent;
 use crate::types::{
     ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, always_meet,
@@ -37,8 +37,8 @@ use nonce_pool::NoncePool;
 pub use nonce_pool::POOL_TARGET;
 pub use pending_response::{Caller, Evidence, PendingResponse, ReadyResponse};
 pub use raw_shares::{RawReadyResponse, RawWork};
+use work::Spent;
 pub use work::Work;
-use work::{Spent, SpentSets};
 
 /// Most different vote extensions that are signed at one height and round. The next one is denied.
 const MOST_EXTENSIONS: u32 = 16;
@@ -194,12 +194,12 @@ impl Participant {
         now: UnixMillis,
     ) -> Result<Admission, Box<ReadyResponse>> {
         let session = request.session;
-        let sets: Vec<u32> = all_sets(&request).map(|set| set.id).collect();
+        let sets: Vec<u32> = request.sets.iter().map(|set| set.id).collect();
         let failure =
             |failure, sets| Box::new(ReadyResponse::failure(caller, session, sets, failure));
 
         // I4: take the nonces out of the pool before any check can fail.
-        let taken = self.take_nonces(caller, &request);
+        let taken = self.spend(caller, &request.sets);
         let extension = self.extension_of(caller, request.extension.as_ref());
         // Check key, members and incarnations (I8) before the rule: a refused request must not move
         // the watermark.
@@ -225,7 +225,7 @@ impl Participant {
         let Ok(non_rp) = state.key.non_rp_allowed(extension.as_ref()) else {
             return Err(failure(Failure::RefusedExtension, sets));
         };
-        if non_rp.is_none() && !request.non_rp_sets.is_empty() {
+        if non_rp.is_none() && request.wants(Part::NonRp) {
             return Err(failure(Failure::Malformed, sets));
         }
         // Limit what one caller can queue, before the rule can cause a write.
@@ -236,7 +236,7 @@ impl Participant {
         if state.is_busy(caller) || computing >= MOST_COMPUTING {
             return Err(failure(Failure::Busy, sets));
         }
-        let wanted = !request.extension_sets.is_empty() || !request.non_rp_sets.is_empty();
+        let wanted = request.wants(Part::Extension) || request.wants(Part::NonRp);
         // I1, I2: apply the rule. If it agrees, the record must be written before the shares leave.
         match state.rule(&request.fields, extension.as_ref().filter(|_| wanted), now) {
             Ok(write) => {
@@ -429,15 +429,6 @@ impl Participant {
         Ok(made)
     }
 
-    /// `None` if one of the nonces named for this member is not in the caller's pool.
-    fn take_nonces(&mut self, caller: Caller, request: &ShareRequest) -> Option<SpentSets> {
-        // I4: take the nonces of all three lists before one can fail.
-        let vote = self.spend(caller, &request.sets);
-        let extension = self.spend(caller, &request.extension_sets);
-        let non_rp = self.spend(caller, &request.non_rp_sets);
-        Some(SpentSets { vote: vote?, extension: extension?, non_rp: non_rp? })
-    }
-
     /// Takes the nonces that these sets name for this member out of the pool: all of them, before
     /// any can fail. `None` if one is not in the pool of the caller.
     fn spend(&mut self, caller: Caller, sets: &[SigningSet]) -> Option<Vec<Spent>> {
@@ -453,11 +444,6 @@ impl Participant {
     }
 }
 
-/// All signing sets of a request: for the vote and for both kinds of extension.
-fn all_sets(request: &ShareRequest) -> impl Iterator<Item = &SigningSet> + Clone {
-    request.sets.iter().chain(&request.extension_sets).chain(&request.non_rp_sets)
-}
-
 /// Checks everything about a request except the rule.
 fn check<'s>(
     request: &ShareRequest,
@@ -465,7 +451,7 @@ fn check<'s>(
     local: &preconditions::LocalMember<'_>,
 ) -> Result<(StateCurrent, &'s Arc<ChainKey>), Failure> {
     let (state_current, key) = preconditions::split_key(state, local, request.key, request.setup)?;
-    let wants_extension = !request.extension_sets.is_empty() || !request.non_rp_sets.is_empty();
+    let wants_extension = request.wants(Part::Extension) || request.wants(Part::NonRp);
     let extension_fits = match request.extension {
         Some(_) => request.fields.may_carry_extension(),
         None => !wants_extension,
@@ -473,7 +459,7 @@ fn check<'s>(
     if !extension_fits {
         return Err(Failure::Malformed);
     }
-    preconditions::sets(key, local, all_sets(request))?;
+    preconditions::sets(key, local, &request.sets)?;
     Ok((state_current, key))
 }
 

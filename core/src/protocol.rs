@@ -77,14 +77,26 @@ pub struct ShareRequest {
     pub setup: SetupHash,
     /// The content to sign.
     pub fields: Fields,
-    /// Signing sets for the sign bytes of the fields. Empty if only a new extension is signed.
-    pub sets: Vec<SigningSet>,
     /// The extension that travels with a precommit.
     pub extension: Option<Carried>,
-    /// Signing sets for the sign bytes of the extension.
-    pub extension_sets: Vec<SigningSet>,
-    /// Signing sets for the bytes of the extension without replay protection.
-    pub non_rp_sets: Vec<SigningSet>,
+    /// Who signs which part together. None is for the vote if only a new extension is signed.
+    pub sets: Vec<SigningSet>,
+}
+
+/// What one signature covers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Part {
+    /// The vote or proposal, or the raw bytes of a request for those.
+    Vote,
+    /// The extension, with height, round and chain.
+    Extension,
+    /// The extension's bytes without replay protection.
+    NonRp,
+}
+
+impl Part {
+    /// In the order of the lists on the wire.
+    pub const ALL: [Self; 3] = [Self::Vote, Self::Extension, Self::NonRp];
 }
 
 /// An extension in a message. Its bytes are sent once; later messages to the same member name it by
@@ -121,6 +133,8 @@ pub struct ApprovalRequest {
 pub struct SigningSet {
     /// Number of the set within its session.
     pub id: u32,
+    /// What it signs.
+    pub part: Part,
     /// Exactly t signers.
     pub signers: BTreeMap<MemberId, Signer>,
 }
@@ -148,15 +162,8 @@ pub struct Answer {
 /// The shares or the grant, or why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AnswerBody {
-    /// One share for each set, of the vote or proposal and of both kinds of extension.
-    Shares {
-        /// Shares over the fields' sign bytes.
-        shares: Vec<SetShare>,
-        /// Shares over the extension's sign bytes.
-        extension_shares: Vec<SetShare>,
-        /// Shares over the extension's bytes without replay protection.
-        non_rp_shares: Vec<SetShare>,
-    },
+    /// One share for each set.
+    Shares(Vec<SetShare>),
     /// A whole key may be used.
     Grant(Grant),
     /// The rule said no.
@@ -170,7 +177,7 @@ impl AnswerBody {
     #[must_use]
     pub const fn refusal(&self) -> &'static str {
         match self {
-            Self::Shares { .. } | Self::Grant(_) => "",
+            Self::Shares(_) | Self::Grant(_) => "",
             Self::Denied(denial) => denial.reason(),
             Self::Failed(Failure::Busy) => "busy",
             Self::Failed(Failure::State) => "disk",
@@ -198,6 +205,8 @@ pub struct Grant {
 pub struct SetShare {
     /// Number of the set.
     pub set: u32,
+    /// What that set signs.
+    pub part: Part,
     /// The share.
     pub share: RawShare,
 }
@@ -343,8 +352,13 @@ impl KnownWatermark {
 impl ShareRequest {
     /// Every signer in the signing sets, with its incarnation. Some may occur more than once.
     pub fn named(&self) -> impl Iterator<Item = (MemberId, Incarnation)> + '_ {
-        let sets = self.sets.iter().chain(&self.extension_sets).chain(&self.non_rp_sets);
-        sets.flat_map(SigningSet::named)
+        self.sets.iter().flat_map(SigningSet::named)
+    }
+
+    /// Whether a set signs this part.
+    #[must_use]
+    pub fn wants(&self, part: Part) -> bool {
+        self.sets.iter().any(|set| set.part == part)
     }
 }
 

@@ -288,10 +288,10 @@ impl Coordinator {
             session.trace_answer(member, body.refusal(), present.now);
         }
         match body {
-            AnswerBody::Shares { shares, extension_shares, non_rp_shares } => {
+            AnswerBody::Shares(shares) => {
                 let mut culprits = BTreeSet::new();
                 let Some(session) = find(&mut self.chain_queues, &chain, id) else { return };
-                for share in shares.into_iter().chain(extension_shares).chain(non_rp_shares) {
+                for share in shares {
                     let package = evidence.take_package(share.set);
                     culprits.extend(session.offer(member, share.set, share.share, package));
                 }

@@ -11,9 +11,9 @@ use std::sync::Arc;
 use crate::backend::{KeyFault, Signatures};
 use crate::frost::{NonceCommitment, SigningPackage};
 use crate::privval::{Extension, Fields};
-use crate::protocol::{Forwarded, SessionId, Signed};
+use crate::protocol::{Forwarded, Part, SessionId, Signed};
 use crate::signing::coordinator::Content;
-use crate::signing::coordinator::signing_session::Part;
+use crate::signing::coordinator::signing_session::message_of;
 use crate::signing::verified::Made;
 use crate::types::{ChainId, MemberId};
 use cosigner_core::key::ChainKey;
@@ -113,7 +113,7 @@ impl Packages {
     fn make(self) -> Done {
         let Self { key, session, fields, extension, rounds } = self;
         let package = |(id, part, commitments): (u32, Part, BTreeMap<_, _>)| {
-            let message = part.message(&key.chain, &fields, extension.as_ref())?;
+            let message = message_of(part, &key.chain, &fields, extension.as_ref())?;
             Some((id, key.package(&commitments, &message).ok()?))
         };
         let packages = rounds.into_iter().filter_map(package).collect();

@@ -2,7 +2,7 @@
 
 use cosigner::backend::Granted;
 use cosigner::privval::{Fields, parse_sign_bytes};
-use cosigner::protocol::{AnswerBody, Message, RawAnswerBody, RecoveryBody, Signed};
+use cosigner::protocol::{AnswerBody, Message, Part, RawAnswerBody, RecoveryBody, Signed};
 use cosigner::types::Signature;
 use cosigner::watermark::{self, Fault};
 
@@ -72,17 +72,14 @@ impl World {
         }
         match message {
             Message::Answer(answer) => {
-                let AnswerBody::Shares { shares, extension_shares, non_rp_shares } = &answer.body
-                else {
-                    return;
-                };
+                let AnswerBody::Shares(shares) = &answer.body else { return };
                 let session = hex::encode(answer.session.0);
-                for share in shares {
+                for share in shares.iter().filter(|it| it.part == Part::Vote) {
                     if !self.oracle.given.contains(&(pid, session.clone(), share.set)) {
                         self.broke("a share leaves only through the rule", None);
                     }
                 }
-                for share in extension_shares.iter().chain(non_rp_shares) {
+                for share in shares.iter().filter(|it| it.part != Part::Vote) {
                     let result = self.oracle.give_extension((pid, member), &session, share.set);
                     self.keeps(result, "extension");
                 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use cosigner::frost::{HedgeSecret, RawCommitment, RawShare, commit};
 use cosigner::privval::Fields;
 use cosigner::protocol::{
-    Answer, AnswerBody, Failure, Forward, Forwarded, KnownWatermark, Message, Outcome,
+    Answer, AnswerBody, Failure, Forward, Forwarded, KnownWatermark, Message, Outcome, Part,
     RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed,
     SignedIncarnation, Signer, SigningSet, Standing,
 };
@@ -119,19 +119,19 @@ impl World {
 
     fn spoil_answer(&mut self, answer: Answer) -> Answer {
         let body = match (answer.body, self.rng.below(5)) {
-            (AnswerBody::Shares { mut shares, mut extension_shares, non_rp_shares }, 0..=2) => {
-                for share in shares.iter_mut().chain(&mut extension_shares) {
+            (AnswerBody::Shares(mut shares), 0..=2) => {
+                for share in &mut shares {
                     // A share of less than the group's order, or any bytes.
                     let mut bytes: [u8; 32] = self.rng.bytes();
                     bytes[31] &= if self.rng.chance(700) { 0x0f } else { 0xff };
                     share.share = RawShare(bytes);
                 }
-                AnswerBody::Shares { shares, extension_shares, non_rp_shares }
+                AnswerBody::Shares(shares)
             }
-            (AnswerBody::Shares { shares, extension_shares, non_rp_shares }, 3) => {
+            (AnswerBody::Shares(shares), 3) => {
                 let other = |share: SetShare| SetShare { set: share.set + 1, ..share };
                 let shares = shares.into_iter().map(other).collect();
-                AnswerBody::Shares { shares, extension_shares, non_rp_shares }
+                AnswerBody::Shares(shares)
             }
             (AnswerBody::Denied(_), _) => AnswerBody::Failed(Failure::UnknownNonce),
             _ => {
@@ -271,9 +271,8 @@ impl World {
             }
             8 => {
                 let (session, share) = (SessionId(self.rng.bytes()), RawShare(self.rng.bytes()));
-                let shares = vec![SetShare { set: 0, share }];
-                let (extension_shares, non_rp_shares) = (Vec::new(), Vec::new());
-                let body = AnswerBody::Shares { shares, extension_shares, non_rp_shares };
+                let shares = vec![SetShare { set: 0, part: Part::Vote, share }];
+                let body = AnswerBody::Shares(shares);
                 let answer = Answer { session, sets: vec![0], body };
                 self.say_to_some(me, &links, &Message::Answer(answer));
             }
@@ -369,10 +368,8 @@ impl World {
                 key: id,
                 setup,
                 fields: self.made_up(height, step, block),
-                sets: vec![SigningSet { id: 0, signers }],
+                sets: vec![SigningSet { id: 0, part: Part::Vote, signers }],
                 extension: None,
-                extension_sets: Vec::new(),
-                non_rp_sets: Vec::new(),
             };
             for member in chosen {
                 self.say(me, links[&member], Message::ShareRequest(order.clone()));

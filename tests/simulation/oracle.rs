@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use cosigner::frost::RawCommitment;
 use cosigner::privval::{Fields, sign_bytes};
-use cosigner::protocol::{Message, ShareRequest, SigningSet};
+use cosigner::protocol::{Message, Part, ShareRequest, SigningSet};
 use cosigner::types::{Hrs, Incarnation, MemberId, Timestamp};
 use sha2::{Digest as _, Sha256};
 
@@ -112,12 +112,9 @@ impl Oracle {
     pub fn note_received(&mut self, pid: Pid, message: &Message) {
         match message {
             Message::ShareRequest(order) => {
-                let ShareRequest { session, fields, sets, extension_sets, non_rp_sets, .. } = order;
+                let ShareRequest { session, fields, sets, .. } = order;
                 for set in sets {
-                    self.note(pid, &session.0, set, Some(fields));
-                }
-                for set in extension_sets.iter().chain(non_rp_sets) {
-                    self.note(pid, &session.0, set, None);
+                    self.note(pid, &session.0, set, (set.part == Part::Vote).then_some(fields));
                 }
             }
             Message::RawShareRequest(order) => {

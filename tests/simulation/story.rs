@@ -77,7 +77,7 @@ pub fn brief(message: &Message) -> String {
         }
         Message::Answer(answer) => {
             let what = match &answer.body {
-                AnswerBody::Shares { shares, .. } => format!("{} shares", shares.len()),
+                AnswerBody::Shares(shares) => format!("{} shares", shares.len()),
                 AnswerBody::Grant(_) => "a grant".to_owned(),
                 AnswerBody::Denied(why) => format!("denied: {why}"),
                 AnswerBody::Failed(why) => format!("failed: {why:?}"),

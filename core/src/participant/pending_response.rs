@@ -5,7 +5,7 @@ use tracing::debug;
 use crate::frost::SigningPackage;
 use crate::key::ChainKey;
 use crate::privval::{Fields, sign_bytes};
-use crate::protocol::{Answer, AnswerBody, Failure, Grant, LinkId, SessionId, SetShare};
+use crate::protocol::{Answer, AnswerBody, Failure, Grant, LinkId, Part, SessionId, SetShare};
 use crate::state_current::StateCurrent;
 use crate::types::{Hrs, Timestamp};
 use crate::watermark::{Denial, Watermarked};
@@ -33,11 +33,7 @@ pub struct PendingResponse {
 /// The shares or the grant inside a pending response.
 pub(super) enum Payload {
     /// Shares, each with the package from which it was computed.
-    Shares {
-        shares: Vec<(SetShare, SigningPackage)>,
-        extension_shares: Vec<(SetShare, SigningPackage)>,
-        non_rp_shares: Vec<(SetShare, SigningPackage)>,
-    },
+    Shares(Vec<(SetShare, SigningPackage)>),
     /// A grant of a whole key's use.
     Grant(Grant),
 }
@@ -100,17 +96,11 @@ impl PendingResponse {
                 evidence.receipt = Some(receipt.clone());
                 AnswerBody::Grant(grant)
             }
-            Payload::Shares { shares, extension_shares, non_rp_shares } => {
-                let mut unpack = |list: Vec<(SetShare, SigningPackage)>| -> Vec<SetShare> {
-                    let unpacked = list.into_iter().map(|(share, package)| {
-                        evidence.packages.push((share.set, package));
-                        share
-                    });
-                    unpacked.collect()
-                };
-                let (shares, extension_shares) = (unpack(shares), unpack(extension_shares));
-                let non_rp_shares = unpack(non_rp_shares);
-                AnswerBody::Shares { shares, extension_shares, non_rp_shares }
+            Payload::Shares(made) => {
+                let shares;
+                (shares, evidence.packages) =
+                    made.into_iter().map(|(it, package)| (it, (it.set, package))).unzip();
+                AnswerBody::Shares(shares)
             }
         };
         let answer = Answer { session: self.session, sets, body };
@@ -126,10 +116,7 @@ impl PendingResponse {
     fn sets(&self) -> Vec<u32> {
         match &self.payload {
             Payload::Grant(_) => Vec::new(),
-            Payload::Shares { shares, extension_shares, non_rp_shares } => {
-                let all = shares.iter().chain(extension_shares).chain(non_rp_shares);
-                all.map(|(share, _)| share.set).collect()
-            }
+            Payload::Shares(made) => made.iter().map(|(share, _)| share.set).collect(),
         }
     }
 
@@ -154,8 +141,9 @@ impl PendingResponse {
         };
         match &self.payload {
             Payload::Grant(_) => note(0, "gave a grant"),
-            Payload::Shares { shares, .. } => {
-                shares.iter().for_each(|(share, _)| note(share.set, "gave a share"));
+            Payload::Shares(made) => {
+                let of_the_vote = made.iter().filter(|(share, _)| share.part == Part::Vote);
+                of_the_vote.for_each(|(share, _)| note(share.set, "gave a share"));
             }
         }
     }

@@ -81,13 +81,12 @@ pub(super) fn check_signer(
 }
 
 /// Checks that each set has t members, this one included, each in its present incarnation.
-pub(super) fn sets<'s>(
+pub(super) fn sets(
     key: &ChainKey,
     local: &LocalMember<'_>,
-    sets: impl Iterator<Item = &'s SigningSet> + Clone,
+    sets: &[SigningSet],
 ) -> Result<(), Failure> {
-    let count = sets.clone().count();
-    if count == 0 || count > MOST_SETS {
+    if sets.is_empty() || sets.len() > MOST_SETS {
         return Err(Failure::Malformed);
     }
     for set in sets {

@@ -86,7 +86,7 @@ impl Participant {
         let local = preconditions::LocalMember::of(self);
         let (state_current, key) =
             preconditions::split_key(state, &local, request.key, request.setup).map_err(failure)?;
-        preconditions::sets(key, &local, request.sets.iter()).map_err(failure)?;
+        preconditions::sets(key, &local, &request.sets).map_err(failure)?;
         let sets = taken.ok_or_else(|| failure(Failure::UnknownNonce))?;
         if waiting >= MOST_WAITING {
             return Err(failure(Failure::Busy));

@@ -7,7 +7,7 @@ use super::pending_response::{Caller, Payload, PendingResponse, ReadyResponse};
 use crate::frost::{FrostError, NonceCommitment, Nonces, RawCommitment, SigningPackage, sign};
 use crate::key::ChainKey;
 use crate::privval::{Extension, Fields, RawAllowed, sign_bytes};
-use crate::protocol::{Failure, SessionId, SetShare, SigningSet};
+use crate::protocol::{Failure, Part, SessionId, SetShare, SigningSet};
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, MemberId};
 
@@ -23,14 +23,7 @@ pub struct Work {
     pub(super) extension: Option<Extension>,
     /// The extension's bytes without replay protection, if this member's own settings allow them.
     pub(super) non_rp: Option<RawAllowed>,
-    pub(super) spent: SpentSets,
-}
-
-/// The signing sets of a request with this member's nonces for them.
-pub(super) struct SpentSets {
-    pub(super) vote: Vec<Spent>,
-    pub(super) extension: Vec<Spent>,
-    pub(super) non_rp: Vec<Spent>,
+    pub(super) spent: Vec<Spent>,
 }
 
 /// One signing set with the nonces taken for it. They have left their pool and cannot be copied:
@@ -64,9 +57,9 @@ impl Work {
 
     /// The commitments of all signers in its sets.
     pub fn commitments(&self) -> impl Iterator<Item = &RawCommitment> {
-        let SpentSets { vote, extension, non_rp } = &self.spent;
-        let sets = vote.iter().chain(extension).chain(non_rp);
-        sets.flat_map(|spent| spent.set.signers.values().map(|signer| &signer.commitment))
+        self.spent
+            .iter()
+            .flat_map(|spent| spent.set.signers.values().map(|signer| &signer.commitment))
     }
 
     /// Computes the shares. The result stays closed until their watermark is on disk (I3). `known`
@@ -80,8 +73,7 @@ impl Work {
         known: impl Fn(&RawCommitment) -> Option<NonceCommitment>,
     ) -> Result<PendingResponse, Box<ReadyResponse>> {
         let (caller, session) = (self.caller, self.session);
-        let SpentSets { vote, extension, non_rp } = &self.spent;
-        let sets = vote.iter().chain(extension).chain(non_rp).map(|spent| spent.set.id).collect();
+        let sets = self.spent.iter().map(Spent::set_id).collect();
         self.shares(me, known).map_err(|_| {
             Box::new(ReadyResponse::failure(caller, session, sets, Failure::Malformed))
         })
@@ -94,23 +86,20 @@ impl Work {
         me: MemberId,
         known: impl Fn(&RawCommitment) -> Option<NonceCommitment>,
     ) -> Result<PendingResponse, FrostError> {
-        let key = &self.key;
-        let share_all = |spent: Vec<Spent>, message: &[u8]| {
-            let share = |spent: Spent| spent.share(me, key, message, &known);
-            spent.into_iter().map(share).collect::<Result<Vec<_>, _>>()
+        let Self { state_current, caller, session, key, fields, extension, non_rp, spent } = self;
+        let vote = sign_bytes(&key.chain, &fields);
+        let extension = extension.filter(|_| spent.iter().any(|it| it.set.part == Part::Extension));
+        let extension = extension.map(|it| it.sign_bytes(&key.chain, fields.hrs()));
+        let share = |spent: Spent| {
+            let message = match spent.set.part {
+                Part::Vote => Some(vote.as_slice()),
+                Part::Extension => extension.as_deref(),
+                Part::NonRp => non_rp.as_ref().map(RawAllowed::as_bytes),
+            };
+            // `admit` has refused sets for a part that the request does not have.
+            spent.share(me, &key, message.ok_or(FrostError::NoSigners)?, &known)
         };
-        let SpentSets { vote, extension, non_rp } = self.spent;
-        let shares = share_all(vote, &sign_bytes(&key.chain, &self.fields))?;
-        let extension_shares = match self.extension.filter(|_| !extension.is_empty()) {
-            Some(bytes) => share_all(extension, &bytes.sign_bytes(&key.chain, self.fields.hrs()))?,
-            None => Vec::new(),
-        };
-        let non_rp_shares = match &self.non_rp {
-            Some(allowed) => share_all(non_rp, allowed.as_bytes())?,
-            None => Vec::new(),
-        };
-        let payload = Payload::Shares { shares, extension_shares, non_rp_shares };
-        let Self { state_current, caller, session, fields, .. } = self;
+        let payload = Payload::Shares(spent.into_iter().map(share).collect::<Result<_, _>>()?);
         Ok(PendingResponse { _state_current: state_current, caller, session, fields, payload })
     }
 }
@@ -140,6 +129,6 @@ impl Spent {
         // `check` has refused requests for shares of a whole key.
         let package = key.package(&commitments, message)?;
         let share = sign(self.nonces, me, &key.split()?.share, &package)?;
-        Ok((SetShare { set: self.set.id, share }, package))
+        Ok((SetShare { set: self.set.id, part: self.set.part, share }, package))
     }
 }

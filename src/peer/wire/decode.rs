@@ -15,7 +15,8 @@ use super::{
 use crate::frost::{RawCommitment, RawShare};
 use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Certificates, Forward, Forwarded, Grant, Hello, Message,
-    Outcome, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
+    Outcome, Part, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
+    SigningSet,
 };
 use crate::types::{ChainId, KeyId, MemberId, SetupHash, UnixMillis};
 
@@ -83,16 +84,17 @@ pub(super) fn session(bytes: &[u8]) -> Result<SessionId, WireError> {
 }
 
 fn share_request(request: pb::Order) -> Result<ShareRequest, WireError> {
+    let mut sets = signing_sets("sets", Part::Vote, request.sets)?;
+    sets.extend(signing_sets("extension sets", Part::Extension, request.extension_sets)?);
+    sets.extend(signing_sets("non-rp sets", Part::NonRp, request.non_rp_sets)?);
     Ok(ShareRequest {
         session: session(&request.session)?,
         chain: ChainId::new(request.chain)?,
         key: key(&request.key)?,
         setup: SetupHash(array("setup hash", &request.setup)?),
         fields: decode_fields(request.fields)?,
-        sets: signing_sets("sets", request.sets)?,
         extension: request.extension.map(decode_carried).transpose()?,
-        extension_sets: signing_sets("extension sets", request.extension_sets)?,
-        non_rp_sets: signing_sets("non-rp sets", request.non_rp_sets)?,
+        sets,
     })
 }
 
@@ -113,19 +115,20 @@ fn approval_request(request: pb::AskGrant) -> Result<ApprovalRequest, WireError>
 
 pub(super) fn signing_sets(
     field: &'static str,
+    part: Part,
     sets: Vec<pb::SigningSet>,
 ) -> Result<Vec<SigningSet>, WireError> {
     check_set_ids(field, sets.iter().map(|set| set.id))?;
-    sets.into_iter().map(signing_set).collect()
+    sets.into_iter().map(|set| signing_set(set, part)).collect()
 }
 
-fn signing_set(set: pb::SigningSet) -> Result<SigningSet, WireError> {
+fn signing_set(set: pb::SigningSet, part: Part) -> Result<SigningSet, WireError> {
     let signers = members("signers", set.signers, |signer| {
         let incarnation = decode_incarnation(signer.incarnation)?;
         let commitment = RawCommitment(array("commitment", &signer.commitment)?);
         Ok((signer.member, Signer { incarnation, commitment }))
     })?;
-    Ok(SigningSet { id: set.id, signers })
+    Ok(SigningSet { id: set.id, part, signers })
 }
 
 /// Decodes a list with an entry for each of some members, one at least.
@@ -151,11 +154,16 @@ fn members<E, T>(
 fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
     at_most("answered sets", 3 * MAX_SETS, answer.sets.len())?;
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
-        pb::answer::Body::Shares(message) => AnswerBody::Shares {
-            shares: set_shares("shares", &message.shares)?,
-            extension_shares: set_shares("extension shares", &message.extension_shares)?,
-            non_rp_shares: set_shares("non-rp shares", &message.non_rp_shares)?,
-        },
+        pb::answer::Body::Shares(message) => {
+            let mut shares = set_shares("shares", Part::Vote, &message.shares)?;
+            shares.extend(set_shares(
+                "extension shares",
+                Part::Extension,
+                &message.extension_shares,
+            )?);
+            shares.extend(set_shares("non-rp shares", Part::NonRp, &message.non_rp_shares)?);
+            AnswerBody::Shares(shares)
+        }
         pb::answer::Body::Grant(message) => AnswerBody::Grant(Grant {
             coordinator: MemberId::new(message.coordinator.into())?,
             content: array("granted content", &message.content)?,
@@ -169,11 +177,12 @@ fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
 
 pub(super) fn set_shares(
     field: &'static str,
+    part: Part,
     shares: &[pb::SetShare],
 ) -> Result<Vec<SetShare>, WireError> {
     check_set_ids(field, shares.iter().map(|share| share.set))?;
     let checked = |share: &pb::SetShare| {
-        Ok(SetShare { set: share.set, share: RawShare(array("share", &share.share)?) })
+        Ok(SetShare { set: share.set, part, share: RawShare(array("share", &share.share)?) })
     };
     shares.iter().map(checked).collect()
 }

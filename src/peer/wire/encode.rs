@@ -13,7 +13,7 @@ use super::{
 };
 use crate::frost::RawCommitment;
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Forward, Forwarded, Hello, Message, Outcome, Report,
+    Answer, AnswerBody, ApprovalRequest, Forward, Forwarded, Hello, Message, Outcome, Part, Report,
     SetShare, ShareRequest, Signed, SigningSet,
 };
 
@@ -68,10 +68,10 @@ fn share_request(request: ShareRequest) -> Result<pb::Order, WireError> {
         key: request.key.as_bytes().to_vec(),
         setup: request.setup.0.to_vec(),
         fields: Some(encode_fields(request.fields)),
-        sets: signing_sets("sets", &request.sets)?,
+        sets: signing_sets("sets", Part::Vote, &request.sets)?,
         extension: request.extension.map(encode_carried).transpose()?,
-        extension_sets: signing_sets("extension sets", &request.extension_sets)?,
-        non_rp_sets: signing_sets("non-rp sets", &request.non_rp_sets)?,
+        extension_sets: signing_sets("extension sets", Part::Extension, &request.sets)?,
+        non_rp_sets: signing_sets("non-rp sets", Part::NonRp, &request.sets)?,
     })
 }
 
@@ -92,12 +92,15 @@ fn approval_request(request: ApprovalRequest) -> Result<pb::AskGrant, WireError>
     })
 }
 
+/// On the wire each part has a list of its own.
 pub(super) fn signing_sets(
     field: &'static str,
+    part: Part,
     sets: &[SigningSet],
 ) -> Result<Vec<pb::SigningSet>, WireError> {
-    check_set_ids(field, sets.iter().map(|set| set.id))?;
-    sets.iter().map(signing_set).collect()
+    let sets = sets.iter().filter(|set| set.part == part);
+    check_set_ids(field, sets.clone().map(|set| set.id))?;
+    sets.map(signing_set).collect()
 }
 
 fn signing_set(set: &SigningSet) -> Result<pb::SigningSet, WireError> {
@@ -116,13 +119,11 @@ fn signing_set(set: &SigningSet) -> Result<pb::SigningSet, WireError> {
 fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
     at_most("answered sets", 3 * MAX_SETS, answer.sets.len())?;
     let body = match answer.body {
-        AnswerBody::Shares { shares, extension_shares, non_rp_shares } => {
-            pb::answer::Body::Shares(pb::Shares {
-                shares: set_shares("shares", &shares)?,
-                extension_shares: set_shares("extension shares", &extension_shares)?,
-                non_rp_shares: set_shares("non-rp shares", &non_rp_shares)?,
-            })
-        }
+        AnswerBody::Shares(shares) => pb::answer::Body::Shares(pb::Shares {
+            shares: set_shares("shares", Part::Vote, &shares)?,
+            extension_shares: set_shares("extension shares", Part::Extension, &shares)?,
+            non_rp_shares: set_shares("non-rp shares", Part::NonRp, &shares)?,
+        }),
         AnswerBody::Grant(grant) => pb::answer::Body::Grant(pb::Grant {
             coordinator: u32::from(grant.coordinator.get()),
             content: grant.content.to_vec(),
@@ -136,19 +137,21 @@ fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
 
 pub(super) fn set_shares(
     field: &'static str,
+    part: Part,
     shares: &[SetShare],
 ) -> Result<Vec<pb::SetShare>, WireError> {
-    check_set_ids(field, shares.iter().map(|share| share.set))?;
+    let shares = shares.iter().filter(|share| share.part == part);
+    check_set_ids(field, shares.clone().map(|share| share.set))?;
     let encoded = |share: &SetShare| pb::SetShare { set: share.set, share: share.share.0.to_vec() };
-    Ok(shares.iter().map(encoded).collect())
+    Ok(shares.map(encoded).collect())
 }
 
 /// Refuses a list that has too many signing sets, or names one twice.
 pub(super) fn check_set_ids(
     field: &'static str,
-    ids: impl ExactSizeIterator<Item = u32>,
+    ids: impl Iterator<Item = u32> + Clone,
 ) -> Result<(), WireError> {
-    at_most(field, MAX_SETS, ids.len())?;
+    at_most(field, MAX_SETS, ids.clone().count())?;
     let mut seen = BTreeSet::new();
     for id in ids {
         if !seen.insert(id) {

@@ -5,7 +5,7 @@ use super::encode::{set_shares as encode_shares, signing_sets as encode_sets};
 use super::verdict::{decode_failure, encode_failure};
 use super::{MAX_REASON_BYTES, MAX_SETS, WireError, array, at_most, pb};
 use crate::privval::{MAX_RAW_BYTES, RawMessage};
-use crate::protocol::{RawAnswer, RawAnswerBody, RawShareRequest};
+use crate::protocol::{Part, RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{ChainId, SetupHash, printable};
 
 use pb::raw_answer::Body;
@@ -26,7 +26,7 @@ pub(super) fn encode_share_request(request: RawShareRequest) -> Result<pb::RawOr
         key: request.key.as_bytes().to_vec(),
         setup: request.setup.0.to_vec(),
         message: Some(message),
-        sets: encode_sets("sets", &request.sets)?,
+        sets: encode_sets("sets", Part::Vote, &request.sets)?,
     })
 }
 
@@ -45,7 +45,7 @@ pub(super) fn decode_share_request(request: pb::RawOrder) -> Result<RawShareRequ
         key: key(&request.key)?,
         setup: SetupHash(array("setup hash", &request.setup)?),
         message,
-        sets: decode_sets("sets", request.sets)?,
+        sets: decode_sets("sets", Part::Vote, request.sets)?,
     })
 }
 
@@ -68,7 +68,7 @@ pub(super) fn encode_answer(answer: RawAnswer) -> Result<pb::RawAnswer, WireErro
     at_most("answered sets", MAX_SETS, answer.sets.len())?;
     let body = match answer.body {
         RawAnswerBody::Shares(shares) => {
-            Body::Shares(pb::RawShares { shares: encode_shares("shares", &shares)? })
+            Body::Shares(pb::RawShares { shares: encode_shares("shares", Part::Vote, &shares)? })
         }
         RawAnswerBody::Refused(why) => Body::Refused(printable(&why, MAX_REASON_BYTES)),
         RawAnswerBody::Failed(failure) => Body::Failed(encode_failure(failure)),
@@ -79,7 +79,9 @@ pub(super) fn encode_answer(answer: RawAnswer) -> Result<pb::RawAnswer, WireErro
 pub(super) fn decode_answer(answer: pb::RawAnswer) -> Result<RawAnswer, WireError> {
     at_most("answered sets", MAX_SETS, answer.sets.len())?;
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
-        Body::Shares(message) => RawAnswerBody::Shares(decode_shares("shares", &message.shares)?),
+        Body::Shares(message) => {
+            RawAnswerBody::Shares(decode_shares("shares", Part::Vote, &message.shares)?)
+        }
         Body::Refused(why) => RawAnswerBody::Refused(text("reason", MAX_REASON_BYTES, why)?),
         Body::Failed(value) => RawAnswerBody::Failed(decode_failure(value)?),
     };

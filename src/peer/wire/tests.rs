@@ -15,8 +15,8 @@ use crate::privval::{
     RawMessage, Vote, VoteKind,
 };
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Carried, Forward, Forwarded, Grant, Outcome, RecoveryBody,
-    Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
+    Answer, AnswerBody, ApprovalRequest, Carried, Forward, Forwarded, Grant, Outcome, Part,
+    RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
 };
 use crate::protocol::{RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{
@@ -74,7 +74,7 @@ fn signer(byte: u8) -> Signer {
 
 fn set(number: u32, members: u64) -> SigningSet {
     let signers = (1..=members).map(|member| (id(member), signer(member as u8)));
-    SigningSet { id: number, signers: signers.collect() }
+    SigningSet { id: number, part: Part::Vote, signers: signers.collect() }
 }
 
 fn whole(length: usize) -> Option<Carried> {
@@ -93,15 +93,18 @@ fn order() -> ShareRequest {
         key: key(),
         setup: SetupHash([8; 32]),
         fields: all_fields().remove(0),
-        sets: vec![set(0, 2), set(u32::MAX, 15)],
         extension: whole(0),
-        extension_sets: vec![set(0, 1)],
-        non_rp_sets: vec![set(7, 2)],
+        sets: vec![
+            set(0, 2),
+            set(u32::MAX, 15),
+            SigningSet { part: Part::Extension, ..set(0, 1) },
+            SigningSet { part: Part::NonRp, ..set(7, 2) },
+        ],
     }
 }
 
 fn without_extension_sets() -> ShareRequest {
-    ShareRequest { extension_sets: vec![], non_rp_sets: vec![], ..order() }
+    ShareRequest { sets: order().sets[..2].to_vec(), ..order() }
 }
 
 fn ask_grant(members: u64) -> ApprovalRequest {
@@ -128,7 +131,7 @@ fn raw_messages() -> Vec<Message> {
         celestia(MAX_RAW_BYTES, MAX_RAW_BYTES),
     ];
     let orders = messages.map(|message| Message::RawShareRequest(raw_order(message)));
-    let share = |set| SetShare { set, share: RawShare([7; 32]) };
+    let share = |set| SetShare { set, part: Part::Vote, share: RawShare([7; 32]) };
     let mut bodies = vec![
         RawAnswerBody::Shares(vec![]),
         RawAnswerBody::Shares(vec![share(0), share(u32::MAX)]),
@@ -212,7 +215,7 @@ fn every_extension() -> Vec<Message> {
 }
 
 fn every_message() -> Vec<Message> {
-    let share = |set| SetShare { set, share: RawShare([7; 32]) };
+    let share = |set| SetShare { set, part: Part::Vote, share: RawShare([7; 32]) };
     let session = SessionId([1; 16]);
     let nothing = ShareRequest { sets: vec![], extension: None, ..without_extension_sets() };
     let mut all = vec![
@@ -237,16 +240,11 @@ fn every_message() -> Vec<Message> {
         Message::Pong(1),
     ];
     let mut bodies = vec![
-        AnswerBody::Shares {
-            shares: vec![],
-            extension_shares: vec![share(0)],
-            non_rp_shares: vec![share(1)],
-        },
-        AnswerBody::Shares {
-            shares: vec![share(0), share(9)],
-            extension_shares: vec![],
-            non_rp_shares: vec![],
-        },
+        AnswerBody::Shares(vec![
+            SetShare { part: Part::Extension, ..share(0) },
+            SetShare { part: Part::NonRp, ..share(1) },
+        ]),
+        AnswerBody::Shares(vec![share(0), share(9)]),
     ];
     let incarnation = Incarnation { number: 7, id: [3; 16] };
     bodies.push(AnswerBody::Grant(Grant { coordinator: id(15), content: [6; 32], incarnation }));
@@ -495,7 +493,7 @@ fn does_not_send_what_another_member_would_refuse() {
     let pairs = vec![0; 64 * (MAX_COMMITMENTS + 1)];
     let many = bad(Body::Commitments(pb::Commitments { pairs }));
     assert!(matches!(many, WireError::TooMany { limit: 256, found: 257, .. }));
-    let empty = SigningSet { id: 0, signers: BTreeMap::new() };
+    let empty = SigningSet { id: 0, part: Part::Vote, signers: BTreeMap::new() };
     let empty = Message::ShareRequest(ShareRequest { sets: vec![empty], ..order() });
     assert_eq!(encode(empty).unwrap_err(), WireError::Empty("signers"));
     let twins = Message::ShareRequest(ShareRequest { sets: vec![set(1, 2), set(1, 3)], ..order() });

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::commitments::{Commitments, Decoded, Seen};
+use super::open_sets::Round;
 use super::penalty::Penalty;
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{Misbehaviour, Signer, SigningSet};
@@ -345,18 +346,18 @@ impl MemberTable {
         }
     }
 
-    /// The signing set of these commitments for the request, with the present incarnation of each
+    /// The signing set of a round for the request, with the present incarnation of each
     /// member.
-    pub(crate) fn signing_set(
-        &self,
-        id: u32,
-        commitments: &BTreeMap<MemberId, NonceCommitment>,
-    ) -> SigningSet {
+    pub(crate) fn signing_set(&self, round: &Round) -> SigningSet {
         let signer = |(&member, commitment): (&MemberId, &NonceCommitment)| {
             let incarnation = self.incarnation(member)?;
             Some((member, Signer { incarnation, commitment: commitment.raw() }))
         };
-        SigningSet { id, signers: commitments.iter().filter_map(signer).collect() }
+        SigningSet {
+            id: round.id,
+            part: round.part,
+            signers: round.commitments.iter().filter_map(signer).collect(),
+        }
     }
 
     /// Reachable members with fewer than `nonces` commitments that were not asked for more yet.

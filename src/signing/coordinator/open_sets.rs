@@ -8,28 +8,30 @@ use std::time::Instant;
 
 use super::member_table::{MemberTable, Wanted};
 use crate::frost::{FrostError, NonceCommitment, RawCommitment, RawShare, SigningPackage};
+use crate::protocol::Part;
 use crate::types::MemberId;
 use cosigner_core::key::ChainKey;
 
-/// The signing sets of a session. `P` names what one of its signatures covers.
-pub(crate) struct OpenSets<P> {
-    sets: Vec<OpenSet<P>>,
+/// The signing sets of a session.
+#[derive(Default)]
+pub(crate) struct OpenSets {
+    sets: Vec<OpenSet>,
     next_round: u32,
 }
 
 /// A signing set that waits for shares.
-pub(crate) struct OpenSet<P> {
+pub(crate) struct OpenSet {
     pub(crate) members: BTreeSet<MemberId>,
     answered: BTreeSet<MemberId>,
-    pub(crate) rounds: Vec<Round<P>>,
+    pub(crate) rounds: Vec<Round>,
     /// A member refused, failed or cheated: this set cannot complete.
     dead: bool,
 }
 
 /// One FROST signature: one message and one nonce commitment of each signer.
-pub(crate) struct Round<P> {
+pub(crate) struct Round {
     pub(crate) id: u32,
-    pub(crate) part: P,
+    pub(crate) part: Part,
     /// The package is computed beside the engine and arrives through [`OpenSets::prepared`].
     pub(crate) awaits_package: bool,
     pub(crate) commitments: BTreeMap<MemberId, NonceCommitment>,
@@ -37,20 +39,14 @@ pub(crate) struct Round<P> {
     shares: BTreeMap<MemberId, RawShare>,
 }
 
-impl<P> Default for OpenSets<P> {
-    fn default() -> Self {
-        Self { sets: Vec::new(), next_round: 0 }
-    }
-}
-
-impl<P> OpenSets<P> {
+impl OpenSets {
     /// Opens the best possible set, with a round for each part, and returns its index. `None` if too
     /// few members are able, or if a set of the same members is open.
     pub(crate) fn open(
         &mut self,
         member_table: &mut MemberTable,
         wanted: &Wanted<'_>,
-        parts: Vec<P>,
+        parts: Vec<Part>,
         now: Instant,
     ) -> Option<usize> {
         let is_open = |members: &BTreeSet<MemberId>| self.live().any(|set| set.members == *members);
@@ -76,15 +72,15 @@ impl<P> OpenSets<P> {
         self.sets.len().checked_sub(1)
     }
 
-    pub(crate) fn get(&self, index: usize) -> Option<&OpenSet<P>> {
+    pub(crate) fn get(&self, index: usize) -> Option<&OpenSet> {
         self.sets.get(index)
     }
 
-    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut OpenSet<P>> {
+    pub(crate) fn get_mut(&mut self, index: usize) -> Option<&mut OpenSet> {
         self.sets.get_mut(index)
     }
 
-    fn live(&self) -> impl Iterator<Item = &OpenSet<P>> {
+    fn live(&self) -> impl Iterator<Item = &OpenSet> {
         self.sets.iter().filter(|set| !set.dead)
     }
 
@@ -113,7 +109,7 @@ impl<P> OpenSets<P> {
         self.round(round).is_some_and(|round| round.commitments.contains_key(&member))
     }
 
-    pub(crate) fn round(&self, id: u32) -> Option<&Round<P>> {
+    pub(crate) fn round(&self, id: u32) -> Option<&Round> {
         self.sets.iter().flat_map(|set| &set.rounds).find(|round| round.id == id)
     }
 
@@ -146,7 +142,7 @@ impl<P> OpenSets<P> {
         share: RawShare,
         package: Option<SigningPackage>,
     ) {
-        let has_round = |set: &&mut OpenSet<P>| set.rounds.iter().any(|it| it.id == round);
+        let has_round = |set: &&mut OpenSet| set.rounds.iter().any(|it| it.id == round);
         let Some(set) = self.sets.iter_mut().find(has_round) else { return };
         let Some(round) = set.rounds.iter_mut().find(|it| it.id == round) else { return };
         if !round.commitments.contains_key(&member) {
@@ -199,7 +195,7 @@ impl<P> OpenSets<P> {
     }
 }
 
-impl<P> Round<P> {
+impl Round {
     /// Whether all shares have arrived, and the package if it is computed beside the engine.
     fn is_ready(&self) -> bool {
         self.shares.len() >= self.commitments.len()

@@ -14,7 +14,7 @@ use super::raw_session::{
 use super::{Action, Coordinator, Present};
 use crate::backend::KeyFault;
 use crate::protocol::{
-    Failure, Misbehaviour, RawAnswer, RawAnswerBody, RawShareRequest, SessionId, SigningSet,
+    Failure, Misbehaviour, Part, RawAnswer, RawAnswerBody, RawShareRequest, SessionId, SigningSet,
 };
 use crate::types::{Line, LineLimit, MemberId, Signature};
 use cosigner_core::participant::POOL_TARGET;
@@ -343,10 +343,10 @@ fn open(
         excluded: &session.excluded,
         late: &late,
     };
-    let index = session.sets.open(member_table, &wanted, vec![()], now)?;
+    let index = session.sets.open(member_table, &wanted, vec![Part::Vote], now)?;
     session.trace.sets = session.trace.sets.saturating_add(1);
     let round = session.sets.get(index)?.rounds.first()?;
-    Some(member_table.signing_set(round.id, &round.commitments))
+    Some(member_table.signing_set(round))
 }
 
 fn no_answer(session: &RawSigningSession) -> String {

@@ -88,7 +88,7 @@ pub(crate) struct RawSigningSession {
     pub(crate) bytes: Vec<u8>,
     pub(crate) deadline: Instant,
     /// Each has one round.
-    pub(crate) sets: OpenSets<()>,
+    pub(crate) sets: OpenSets,
     /// Members that can no longer take part.
     pub(crate) excluded: BTreeSet<MemberId>,
     /// Members that refuse these bytes, and why.

@@ -34,9 +34,8 @@ impl Coordinator {
     ) -> bool {
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return false };
         match body {
-            AnswerBody::Shares { shares, extension_shares, non_rp_shares } => {
-                let mut all = shares.iter().chain(extension_shares).chain(non_rp_shares);
-                all.all(|share| session.sets.asked_in(member, share.set))
+            AnswerBody::Shares(shares) => {
+                shares.iter().all(|share| session.sets.asked_in(member, share.set))
             }
             AnswerBody::Grant(_) | AnswerBody::Denied(_) | AnswerBody::Failed(_) => {
                 session.asked(member)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::member_table::{MemberTable, SUSPICIOUS, Wanted};
-use super::signing_session::{Part, SigningSession, allowance, measures_latency};
+use super::signing_session::{SigningSession, allowance, measures_latency};
 use super::{Action, Coordinator, Present, find};
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{Misbehaviour, SessionId, ShareRequest};
@@ -274,22 +274,16 @@ fn share_requests(
     let members: BTreeSet<MemberId> = sets.flat_map(|set| set.members.iter().copied()).collect();
     let request = |member| {
         let extension = session.carry(member, member_table.me());
-        let signing_sets = |part: Part| {
-            let sets = opened.iter().filter_map(|&index| session.sets.get(index));
-            let sets = sets.filter(|set| set.members.contains(&member));
-            let rounds = sets.flat_map(|set| &set.rounds).filter(|round| round.part == part);
-            rounds.map(|round| member_table.signing_set(round.id, &round.commitments)).collect()
-        };
+        let sets = opened.iter().filter_map(|&index| session.sets.get(index));
+        let rounds = sets.filter(|set| set.members.contains(&member)).flat_map(|set| &set.rounds);
         let request = ShareRequest {
             session: session.id,
             chain: session.key.chain.clone(),
             key: session.key.id,
             setup: session.key.setup,
             fields: session.fields.clone(),
-            sets: signing_sets(Part::Vote),
             extension,
-            extension_sets: signing_sets(Part::Extension),
-            non_rp_sets: signing_sets(Part::NonRp),
+            sets: rounds.map(|round| member_table.signing_set(round)).collect(),
         };
         (member, request)
     };

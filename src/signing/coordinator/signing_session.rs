@@ -10,7 +10,7 @@ use super::{Content, Origin};
 use crate::backend::GrantSet;
 use crate::frost::{RawShare, SigningPackage};
 use crate::privval::{Extension, ExtensionSignature, Fields, sign_bytes};
-use crate::protocol::{Carried, SessionId};
+use crate::protocol::{Carried, Part, SessionId};
 use crate::signing::request_trace::{RequestTrace, TracedAnswer};
 use crate::types::{ChainId, MemberId, Signature};
 use crate::watermark::Denial;
@@ -55,7 +55,7 @@ pub(crate) struct SigningSession {
     /// Members that have the bytes of the extension. Further requests name it by its digest.
     pub(crate) carried: BTreeSet<MemberId>,
     pub(crate) requests: Vec<SigningRequest>,
-    pub(crate) sets: OpenSets<Part>,
+    pub(crate) sets: OpenSets,
     /// The grants that are being collected, if the key is whole.
     pub(crate) grants: Option<OpenGrants>,
     pub(crate) vote: Option<Verified>,
@@ -85,17 +85,6 @@ pub(crate) struct OpenGrants {
     pub(crate) refused: BTreeSet<MemberId>,
     /// `None` once the set was complete: the key is being used.
     pub(crate) set: Option<GrantSet>,
-}
-
-/// What one signature of a session covers.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Part {
-    /// The vote or proposal.
-    Vote,
-    /// The extension, with height, round and chain.
-    Extension,
-    /// The extension's bytes without replay protection.
-    NonRp,
 }
 
 impl SigningSession {
@@ -301,9 +290,9 @@ impl SigningSession {
         let round = self.sets.round(id).filter(|round| self.wants(round.part));
         let Some(round) = round else { return BTreeSet::new() };
         let (part, signers) = (round.part, round.commitments.keys().copied().collect());
-        let message = || part.message(&self.key.chain, &self.fields, self.extension.as_ref());
+        let message = || message_of(part, &self.key.chain, &self.fields, self.extension.as_ref());
         let (key, fields, sets) = (&self.key, &self.fields, &mut self.sets);
-        let signature = |sets: &mut OpenSets<Part>| {
+        let signature = |sets: &mut OpenSets| {
             sets.aggregate(id, key, message, |it, shares| key.aggregate(it, shares))
         };
         let added = match part {
@@ -322,23 +311,18 @@ impl SigningSession {
     }
 }
 
-impl Part {
-    /// In the order of the lists in a share request.
-    pub(crate) const ALL: [Self; 3] = [Self::Vote, Self::Extension, Self::NonRp];
-
-    /// The bytes to sign. `None` if there is no such part.
-    pub(crate) fn message<'e>(
-        self,
-        chain: &ChainId,
-        fields: &Fields,
-        extension: Option<&'e Extension>,
-    ) -> Option<Cow<'e, [u8]>> {
-        Some(match self {
-            Self::Vote => Cow::Owned(sign_bytes(chain, fields)),
-            Self::Extension => Cow::Owned(extension?.sign_bytes(chain, fields.hrs())),
-            Self::NonRp => Cow::Borrowed(extension?.non_rp()?),
-        })
-    }
+/// The bytes to sign for a part. `None` if there is no such part.
+pub(crate) fn message_of<'e>(
+    part: Part,
+    chain: &ChainId,
+    fields: &Fields,
+    extension: Option<&'e Extension>,
+) -> Option<Cow<'e, [u8]>> {
+    Some(match part {
+        Part::Vote => Cow::Owned(sign_bytes(chain, fields)),
+        Part::Extension => Cow::Owned(extension?.sign_bytes(chain, fields.hrs())),
+        Part::NonRp => Cow::Borrowed(extension?.non_rp()?),
+    })
 }
 
 impl OpenGrants {

@@ -11,7 +11,7 @@ use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Dialect, Fields, RawBytes, RawMessage, Version, sign_bytes};
 use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Failure, Forward, Forwarded, Message, Misbehaviour,
-    Outcome, RawAnswer, RawAnswerBody, Report, RequestId, SessionId, SetShare, ShareRequest,
+    Outcome, Part, RawAnswer, RawAnswerBody, Report, RequestId, SessionId, SetShare, ShareRequest,
     Signed,
 };
 use crate::signing::{RawVerdict, Verdict};
@@ -63,7 +63,7 @@ pub(super) fn requests(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, 
 /// Bends every share that member 2 gives.
 pub(super) fn bend(message: &mut Message, from: MemberId, _: MemberId) {
     match message {
-        Message::Answer(Answer { body: AnswerBody::Shares { shares, .. }, .. })
+        Message::Answer(Answer { body: AnswerBody::Shares(shares), .. })
         | Message::RawAnswer(RawAnswer { body: RawAnswerBody::Shares(shares), .. })
             if from == id(2) =>
         {
@@ -137,9 +137,8 @@ fn answers_to_what_was_never_asked_change_nothing() {
         .unwrap();
     let (asked, other) = (to.get().into(), if to == id(2) { 3 } else { 2 });
     let shares = |session, set| {
-        let shares = vec![SetShare { set, share: RawShare([1; 32]) }];
-        let (extension_shares, non_rp_shares) = (vec![], vec![]);
-        let body = AnswerBody::Shares { shares, extension_shares, non_rp_shares };
+        let shares = vec![SetShare { set, part: Part::Vote, share: RawShare([1; 32]) }];
+        let body = AnswerBody::Shares(shares);
         Message::Answer(Answer { session, sets: vec![set], body })
     };
     // The second has a number that this coordinator has used, too.

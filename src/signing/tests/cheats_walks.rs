@@ -13,7 +13,7 @@ use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Fields, RawMessage};
 use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Forward, Forwarded, KnownWatermark, Message, Misbehaviour,
-    Outcome, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer, RecoveryBody, Report,
+    Outcome, Part, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer, RecoveryBody, Report,
     RequestId, SessionId, SetShare, Signed, SignedIncarnation, Standing,
 };
 use crate::types::{Algorithm, Hrs, Incarnation, MemberId, Signature, Timestamp, UnixMillis};
@@ -88,11 +88,14 @@ impl Walk {
             0 => AnswerBody::Failed(crate::protocol::ALL_FAILURES[self.below(11) as usize]),
             1 => AnswerBody::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() }),
             _ => {
-                let shares =
-                    (0..self.below(4)).map(|set| SetShare { set, share: RawShare([3; 32]) });
-                let shares: Vec<SetShare> = shares.collect();
-                let extension_shares = shares.clone();
-                AnswerBody::Shares { shares, extension_shares, non_rp_shares: vec![] }
+                let shares = (0..self.below(4)).map(|set| SetShare {
+                    set,
+                    part: Part::Vote,
+                    share: RawShare([3; 32]),
+                });
+                AnswerBody::Shares(
+                    shares.flat_map(|it| [it, SetShare { part: Part::Extension, ..it }]).collect(),
+                )
             }
         }
     }
@@ -120,7 +123,7 @@ impl Walk {
                 match self.below(4) {
                     0 => request.fields = self.fields(),
                     1 => request.sets.extend(request.sets.clone()),
-                    2 => request.extension_sets = std::mem::take(&mut request.sets),
+                    2 => request.sets.iter_mut().for_each(|set| set.part = Part::Extension),
                     _ => {}
                 }
                 for signer in request.sets.iter_mut().flat_map(|set| set.signers.values_mut()) {
@@ -211,7 +214,7 @@ impl Walk {
                 })
             }
             13 => {
-                let shares = vec![SetShare { set: 0, share: RawShare([3; 32]) }];
+                let shares = vec![SetShare { set: 0, part: Part::Vote, share: RawShare([3; 32]) }];
                 let body = RawAnswerBody::Shares(shares);
                 Message::RawAnswer(RawAnswer { session: self.session(), sets: vec![0], body })
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::cluster::{Cluster, chain, id, precommit, prevote};
 use crate::privval::{Extension, ExtensionSignature, Fields, VoteKind, sign_bytes};
-use crate::protocol::{AnswerBody, ApprovalRequest, Carried, Failure, Message, ShareRequest};
+use crate::protocol::{AnswerBody, ApprovalRequest, Carried, Failure, Message, Part, ShareRequest};
 use crate::signing::{Input, Verdict};
 use crate::types::{Algorithm, ChainId, MemberId, Signature};
 use crate::watermark::Denial;
@@ -114,10 +114,9 @@ fn different_extensions_that_are_asked_for_at_once_get_each_its_own_signatures()
 fn where_one_signature_of_three_is_spoilt_the_others_make_just_that_one() {
     fn bend(message: &mut Message, from: MemberId, which: usize) {
         if let (Message::Answer(answer), true) = (message, from == id(2))
-            && let AnswerBody::Shares { shares, extension_shares, non_rp_shares } = &mut answer.body
+            && let AnswerBody::Shares(shares) = &mut answer.body
         {
-            let lists = [shares, extension_shares, non_rp_shares];
-            for share in lists.into_iter().nth(which).unwrap() {
+            for share in shares.iter_mut().filter(|it| it.part == Part::ALL[which]) {
                 share.share.0[0] ^= 1;
             }
         }
@@ -166,7 +165,7 @@ fn raw_bytes_that_a_coordinator_has_signed_without_their_vote_are_counted_like_a
         });
         let mut request = request.expect("member 2 is in every set");
         request.fields = precommit(5, 1, 6);
-        request.non_rp_sets = std::mem::take(&mut request.sets);
+        request.sets.iter_mut().for_each(|set| set.part = Part::NonRp);
         request.extension = Some(Carried::Whole(both("", &number.to_string())));
         answers.extend(answer_to(&mut cluster, id(2), Message::ShareRequest(request)));
     }
@@ -175,7 +174,7 @@ fn raw_bytes_that_a_coordinator_has_signed_without_their_vote_are_counted_like_a
         matches!(denied, AnswerBody::Denied(Denial::TooManyExtensions { limit: 16, .. }));
     assert!(too_many, "{denied:?}");
     assert_eq!(answers.len(), 16);
-    assert!(answers.iter().all(|answer| matches!(answer, AnswerBody::Shares { .. })));
+    assert!(answers.iter().all(|answer| matches!(answer, AnswerBody::Shares(_))));
 }
 
 /// Requests for shares or grants that the leader has sent and no member has received yet.
@@ -439,9 +438,7 @@ fn cluster_session(
 ) -> Option<(crate::protocol::SessionId, Vec<u32>)> {
     cluster.lost.iter().rev().find_map(|(_, to, message)| match message {
         Message::ShareRequest(request) if *to == member => {
-            let sets =
-                request.sets.iter().chain(&request.extension_sets).chain(&request.non_rp_sets);
-            Some((request.session, sets.map(|set| set.id).collect()))
+            Some((request.session, request.sets.iter().map(|set| set.id).collect()))
         }
         _ => None,
     })
@@ -453,7 +450,7 @@ fn what_a_link_has_carried_is_gone_with_the_link() {
     let extension = long(6);
     let (to, request) = in_flight(&mut cluster, extension.clone()).remove(0);
     let shares = answer_to(&mut cluster, to, request);
-    assert!(matches!(shares, Some(AnswerBody::Shares { .. })));
+    assert!(matches!(shares, Some(AnswerBody::Shares(_))));
     cluster.kill(id(1));
     cluster.nodes.get_mut(&id(1)).unwrap().alive = true;
     // The coordinator would send the bytes again.
@@ -529,7 +526,7 @@ fn shares_computed_beside_the_plane_wait_for_their_watermark_like_all_others() {
     let given = cluster.held.iter().any(|(from, _, message)| {
         *from == to
             && matches!(message, Message::Answer(answer)
-                if matches!(answer.body, AnswerBody::Shares { .. }))
+                if matches!(answer.body, AnswerBody::Shares(_)))
     });
     assert!(given);
 }

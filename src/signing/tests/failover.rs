@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, chain, id, incarnation, link, precommit, prevote};
-use crate::protocol::{AnswerBody, Failure, Message, Standing};
+use crate::protocol::{AnswerBody, Failure, Message, Part, Standing};
 use crate::signing::coordinator::member_table::MemberTable;
 use crate::signing::{Input, Verdict};
 use crate::types::Incarnation;
@@ -391,9 +391,9 @@ fn a_member_that_keeps_its_extension_share_back_is_replaced() {
     cluster.tamper = Some(|message, from, _| {
         if let Message::Answer(answer) = message
             && from == id(2)
-            && let AnswerBody::Shares { extension_shares, .. } = &mut answer.body
+            && let AnswerBody::Shares(shares) = &mut answer.body
         {
-            extension_shares.clear();
+            shares.retain(|share| share.part == Part::Vote);
         }
     });
     for height in 1..4 {

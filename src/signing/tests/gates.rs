@@ -6,7 +6,7 @@ use cosigner_core::key::ChainKey;
 
 use super::cluster::{Cluster, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, ExtensionSignature, Fields, extension_sign_bytes, sign_bytes};
-use crate::protocol::{AnswerBody, Carried, Failure, Message, Outcome, ShareRequest, Signed};
+use crate::protocol::{AnswerBody, Carried, Failure, Message, Outcome, Part, ShareRequest, Signed};
 use crate::raft::Settled;
 use crate::signing::coordinator::chain_queue::ChainQueue;
 use crate::signing::{Input, Verdict};
@@ -64,7 +64,7 @@ fn no_share_leaves_before_its_watermark_is_on_disk() {
     let shares = cluster.held.iter().any(|(from, _, message)| {
         *from == to
             && matches!(message, Message::Answer(answer)
-                if matches!(&answer.body, AnswerBody::Shares { shares, .. } if shares.len() == 1))
+                if matches!(&answer.body, AnswerBody::Shares(shares) if shares.len() == 1))
     });
     assert!(shares, "the share leaves once the write has returned");
 }
@@ -134,7 +134,7 @@ fn a_replayed_order_finds_its_nonce_gone() {
     let mut cluster = Cluster::new(2, 3);
     let (to, request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
     let first = answer_to(&mut cluster, to, request.clone()).unwrap();
-    assert!(matches!(first, AnswerBody::Shares { .. }));
+    assert!(matches!(first, AnswerBody::Shares(_)));
     let again = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(again, AnswerBody::Failed(Failure::UnknownNonce));
 }
@@ -217,7 +217,7 @@ fn a_set_with_a_superseded_signer_gets_nothing() {
     request = other;
     request.sets[0].signers.get_mut(&id(1)).unwrap().incarnation = later;
     let answer = answer_to(&mut cluster, to, request).unwrap();
-    assert!(matches!(answer, AnswerBody::Shares { .. }), "not lower than recorded is enough");
+    assert!(matches!(answer, AnswerBody::Shares(_)), "not lower than recorded is enough");
 }
 
 #[test]
@@ -255,7 +255,7 @@ fn an_extension_without_its_precommit_gets_nothing() {
     let mut cluster = Cluster::new(2, 3);
     let (to, mut request) = orders_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
     request.extension = Some(Carried::Whole(Extension::new("x")));
-    request.extension_sets = std::mem::take(&mut request.sets);
+    request.sets.iter_mut().for_each(|set| set.part = Part::Extension);
     let answer = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::Malformed));
 }
@@ -264,7 +264,7 @@ fn an_extension_without_its_precommit_gets_nothing() {
 fn sets_over_an_extension_without_any_get_nothing() {
     let mut cluster = Cluster::new(2, 3);
     let (to, mut request) = orders_in_flight(&mut cluster, precommit(5, 1, 6)).remove(0);
-    request.extension_sets = std::mem::take(&mut request.sets);
+    request.sets.iter_mut().for_each(|set| set.part = Part::Extension);
     let answer = answer_to(&mut cluster, to, request).unwrap();
     assert_eq!(answer, AnswerBody::Failed(Failure::Malformed));
     assert!(cluster.nodes[&to].file.record().mark().is_none(), "nothing was recorded");
@@ -275,7 +275,7 @@ fn a_bad_share_is_named_and_the_vote_signed_without_its_sender() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Answer(answer), true) = (message, from == id(2))
-            && let AnswerBody::Shares { shares, .. } = &mut answer.body
+            && let AnswerBody::Shares(shares) = &mut answer.body
         {
             for share in shares {
                 share.share.0[0] ^= 1;
@@ -341,7 +341,7 @@ fn what_waits_for_a_hung_disk_is_bounded() {
     let shares = cluster.held.iter().filter(|(from, _, message)| {
         *from == id(2)
             && matches!(message, Message::Answer(answer)
-                if matches!(answer.body, AnswerBody::Shares { .. }))
+                if matches!(answer.body, AnswerBody::Shares(_)))
     });
     assert_eq!(shares.count(), 256);
 }

@@ -221,7 +221,7 @@ fn a_nonce_of_a_vote_is_never_used_for_raw_bytes() {
     let mut cluster = on();
     let (to, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
     let answer = vote_answer(&mut cluster, to, vote_order(&request, prevote(5, 1, 6)));
-    assert!(matches!(answer, AnswerBody::Shares { .. }));
+    assert!(matches!(answer, AnswerBody::Shares(_)));
     let again = answer_to(&mut cluster, to, request);
     assert_eq!(again, RawAnswerBody::Failed(Failure::UnknownNonce));
 }
@@ -229,17 +229,7 @@ fn a_nonce_of_a_vote_is_never_used_for_raw_bytes() {
 /// The same sets, for a vote.
 fn vote_order(request: &RawShareRequest, fields: Fields) -> ShareRequest {
     let RawShareRequest { session, chain, key, setup, sets, .. } = request.clone();
-    ShareRequest {
-        session,
-        chain,
-        key,
-        setup,
-        fields,
-        sets,
-        extension: None,
-        extension_sets: Vec::new(),
-        non_rp_sets: Vec::new(),
-    }
+    ShareRequest { session, chain, key, setup, fields, sets, extension: None }
 }
 
 fn vote_answer(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> AnswerBody {

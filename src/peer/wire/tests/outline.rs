@@ -71,9 +71,9 @@ fn an_answer_about_a_fence_has_bounded_entries_and_bytes() {
 fn the_longest_messages_of_honest_members_pass() {
     let sets: Vec<SigningSet> = (0..16).map(|number| set(u32::MAX - number, 15)).collect();
     let extension = Some(Carried::Whole(pair(MAX_EXTENSION_BYTES)));
-    let (extension_sets, non_rp_sets) = (sets.clone(), sets.clone());
+    let of = |part| sets.iter().map(move |set| SigningSet { part, ..set.clone() });
     let order =
-        ShareRequest { sets: sets.clone(), extension, extension_sets, non_rp_sets, ..order() };
+        ShareRequest { sets: Part::ALL.into_iter().flat_map(of).collect(), extension, ..order() };
     let forward = Forward {
         id: RequestId(u64::MAX),
         chain: chain(),

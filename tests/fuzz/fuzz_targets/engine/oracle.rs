@@ -55,11 +55,7 @@ impl Oracle {
             named.extend(signers.map(|signer| signer.commitment.0));
         };
         match message {
-            Message::ShareRequest(order) => {
-                note(&order.sets);
-                note(&order.extension_sets);
-                note(&order.non_rp_sets);
-            }
+            Message::ShareRequest(order) => note(&order.sets),
             Message::RawShareRequest(order) => note(&order.sets),
             _ => {}
         }
@@ -74,9 +70,7 @@ impl Oracle {
                 0
             }
             Message::Answer(answer) => match &answer.body {
-                AnswerBody::Shares { shares, extension_shares, non_rp_shares } => {
-                    shares.len() + extension_shares.len() + non_rp_shares.len()
-                }
+                AnswerBody::Shares(shares) => shares.len(),
                 AnswerBody::Grant(_) => panic!("a grant where the key is split"),
                 _ => 0,
             },

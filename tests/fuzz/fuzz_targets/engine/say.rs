@@ -84,8 +84,6 @@ impl Mouth {
             Message::ShareRequest(order) => {
                 (order.chain, order.key, order.setup) = (CHAIN.clone(), its_key, setup);
                 self.complete_sets(world, to, &mut order.sets);
-                self.complete_sets(world, to, &mut order.extension_sets);
-                self.complete_sets(world, to, &mut order.non_rp_sets);
             }
             Message::RawShareRequest(order) => {
                 (order.chain, order.key, order.setup) = (CHAIN.clone(), its_key, setup);

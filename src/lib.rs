@@ -24,6 +24,9 @@ pub use cosigner_core::{access, fs};
 #[doc(hidden)]
 pub mod backend;
 #[doc(hidden)]
+#[allow(missing_docs)]
+pub mod backoff;
+#[doc(hidden)]
 pub mod cli;
 #[doc(hidden)]
 pub mod config;

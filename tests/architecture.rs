@@ -99,7 +99,8 @@ const CORE: [Module; 13] = [
 ];
 
 /// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
-const PROGRAM: [Module; 19] = [
+const PROGRAM: [Module; 20] = [
+    Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
     Module {
         name: "privval",
         holds: "the transports of a validator's messages: framing, SecretConnection, noise",
@@ -128,7 +129,7 @@ const PROGRAM: [Module; 19] = [
     Module {
         name: "peer",
         holds: "links between cosigners: pinned TLS, messages as bytes, Raft's channels",
-        uses: &["protocol"],
+        uses: &["backoff", "protocol"],
     },
     Module {
         name: "custody",
@@ -138,12 +139,12 @@ const PROGRAM: [Module; 19] = [
     Module {
         name: "backend",
         holds: "whole keys: file, PKCS#11, AWS KMS; the receipt of a key in no chain",
-        uses: &[],
+        uses: &["backoff"],
     },
     Module {
         name: "signing",
         holds: "requests, coordinator, and the messages of a state recovery: all of a signature but what needs sockets, disks or clocks",
-        uses: &["raft", "protocol", "backend"],
+        uses: &["backoff", "raft", "protocol", "backend"],
     },
     Module {
         name: "validator",

@@ -5,14 +5,16 @@
 
 use std::time::{Duration, Instant};
 
+use crate::backoff::{Backoff, Pauses};
+
 /// Least time between two streams of one member. An honest member never redials sooner: see `dial`.
 const EVERY: Duration = Duration::from_millis(100);
-/// First wait after a stream that ended with a malformed message. It doubles each time,
-const AFTER_MALFORMED: Duration = Duration::from_millis(100);
-/// up to `AFTER_MALFORMED << MOST_DOUBLED`: 25 s.
-const MOST_DOUBLED: u32 = 8;
-/// A member that has sent no malformed message for this long starts again at the first wait.
-const FORGET_AFTER: Duration = Duration::from_secs(600);
+/// The wait after a stream that ended with a malformed message.
+const AFTER_MALFORMED: Pauses = Pauses {
+    first: Duration::from_millis(100),
+    longest: Duration::from_millis(25_600),
+    forgiven_after: Duration::from_secs(600),
+};
 /// A stream that would have to wait longer is refused.
 const LONGEST_WAIT: Duration = Duration::from_secs(2);
 
@@ -35,8 +37,7 @@ pub(super) enum Admission {
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct ReconnectBackoff {
     next: Option<Instant>,
-    malformed: u32,
-    last: Option<Instant>,
+    malformed: Backoff,
     last_report: Option<Instant>,
 }
 
@@ -57,13 +58,7 @@ impl ReconnectBackoff {
 
     /// A stream of this member has ended with a malformed message.
     pub(super) fn sent_malformed(&mut self, now: Instant) {
-        if self.last.is_some_and(|last| now.saturating_duration_since(last) >= FORGET_AFTER) {
-            self.malformed = 0;
-        }
-        let pause = AFTER_MALFORMED * 2_u32.pow(self.malformed.min(MOST_DOUBLED));
-        self.malformed = self.malformed.saturating_add(1);
-        self.last = Some(now);
-        self.next = Some(self.next.unwrap_or(now).max(now + pause));
+        self.next = self.next.max(Some(self.malformed.pause(AFTER_MALFORMED, now)));
     }
 
     /// How long until a stream may begin.
@@ -101,7 +96,7 @@ mod tests {
     fn who_sends_nonsense_again_and_again_waits_for_longer_until_it_is_forgiven() {
         let (mut now, mut reconnect_backoff) = (Instant::now(), ReconnectBackoff::default());
         let mut last = Duration::ZERO;
-        for _ in 0..=MOST_DOUBLED {
+        for _ in 0..=8 {
             reconnect_backoff.sent_malformed(now);
             let wait = reconnect_backoff.wait(now);
             assert!(wait > last);
@@ -112,8 +107,8 @@ mod tests {
         reconnect_backoff.sent_malformed(now);
         assert_eq!(reconnect_backoff.wait(now), last, "not for ever longer");
         assert_eq!(reconnect_backoff.admit(now), Admission::Refused { report: true });
-        now += FORGET_AFTER;
+        now += last + AFTER_MALFORMED.forgiven_after;
         reconnect_backoff.sent_malformed(now);
-        assert_eq!(reconnect_backoff.wait(now), AFTER_MALFORMED);
+        assert_eq!(reconnect_backoff.wait(now), AFTER_MALFORMED.first);
     }
 }

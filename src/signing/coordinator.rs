@@ -9,7 +9,6 @@ mod commitments;
 pub(crate) mod member_table;
 mod open_sets;
 mod outcomes;
-mod penalty;
 mod raw;
 pub(crate) mod raw_session;
 mod refusals;

@@ -31,8 +31,8 @@ use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Action, Coordinator, Origin, REQUEST_TIMEOUT};
 use crate::signing::recovery::StateRecovery;
+use crate::signing::requests::Requests;
 use crate::signing::requests::failure_timer::FailureTimer;
-use crate::signing::requests::{Requests, forget_outstanding};
 use crate::signing::task::{Done, Task};
 use crate::signing::verified;
 use crate::signing::whole_keys::WholeKeys;
@@ -540,14 +540,13 @@ impl<R: TryCryptoRng> Engine<R> {
         cx.effects.extend(learnt.filter(|_| leads).map(Effect::Replicate));
     }
 
-    fn pong(&mut self, peer: MemberId, number: u64) {
+    fn pong(&mut self, member: MemberId, number: u64) {
         let now = self.cx.now;
-        if let Some(peer) = self.cx.peers.get_mut(&peer)
+        if let Some(peer) = self.cx.peers.get_mut(&member)
             && let Some((_, sent)) = peer.ping.take_if(|(sent, _)| *sent == number)
         {
             peer.seen.rtt = Some(now.saturating_duration_since(sent));
-            // The member was away, or it ignores requests. The next request shows which.
-            peer.late_since = None;
+            self.requests.try_again(member);
         }
     }
 
@@ -682,7 +681,6 @@ impl<R: TryCryptoRng> Engine<R> {
         self.pings = self.pings.wrapping_add(1);
         self.next_ping = self.cx.now + PING_EVERY;
         self.cx.faults.log_left_out(self.cx.now);
-        forget_outstanding(&mut self.cx);
         self.hand_over_a_slow_disk();
         if let Some(chain) = self.isolation.leaves(&self.cx, &self.requests) {
             warn!(%chain, "its votes fail here, and enough other cosigners can sign: letting its validators go to one of them");

@@ -18,7 +18,7 @@ use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Check, Task};
 use crate::types::{ChainId, Hrs, MemberId, Step};
 use crate::watermark::Denial;
-use coordinator_health::CoordinatorHealth;
+use coordinator_health::{CoordinatorHealth, Outstanding};
 use cosigner_core::participant::Caller;
 use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
@@ -35,14 +35,8 @@ const FORWARD_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest timeout for a whole key, whose backend may be far away.
 const KEY_FORWARD_TIMEOUT: Duration = Duration::from_millis(400);
 
-/// A signature that justifies a denial is replicated within this time, or does not exist.
-const REPLICATION_TIME: Duration = Duration::from_secs(1);
-
 /// A member that has not answered a ping for this long is away, not dishonest.
 const PING_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// After a missed deadline, a member is avoided for this long if others can coordinate.
-const AVOIDED_FOR: Duration = Duration::from_secs(2);
 
 /// All open requests of the validators of this node.
 pub(crate) struct Requests {
@@ -93,14 +87,6 @@ struct Sent {
     id: RequestId,
     at: Instant,
     retry_at: Instant,
-}
-
-/// A forwarded request that was not answered in time.
-pub(crate) struct Outstanding {
-    /// When it was forwarded.
-    sent: Instant,
-    chain: ChainId,
-    fields: Fields,
 }
 
 impl Requests {
@@ -198,10 +184,7 @@ impl Requests {
             |member: &MemberId| cx.peers.get(member).is_some_and(|peer| peer.seen.state_current);
         let may_sign = prefer(ready, |member| may_sign || is_proven(member));
         // Avoid members that fail requests, even the leader: any member may coordinate.
-        prefer(may_sign, |member| {
-            let health = self.health.get(member);
-            !health.is_some_and(|health| health.is_avoided(cx.now)) && !is_behind(cx, *member)
-        })
+        prefer(may_sign, |member| !self.health.get(member).is_some_and(|it| it.is_avoided(cx.now)))
     }
 
     fn forward(&mut self, cx: &mut Context, ticket: u64, to: MemberId, deputy: bool) {
@@ -245,8 +228,14 @@ impl Requests {
         }
     }
 
+    /// A member has answered a ping, or its link has ended. If it was late, it was away, or it ignores requests: the next one shows which.
+    pub(crate) fn try_again(&mut self, member: MemberId) {
+        self.health.entry(member).or_default().late_since = None;
+    }
+
     /// A member can no longer be reached.
     pub(crate) fn link_down(&mut self, cx: &mut Context, member: MemberId) {
+        self.try_again(member);
         let to = |(&ticket, pending): (&u64, &Pending)| {
             pending.forwarded.is_some_and(|sent| sent.to == member).then_some(ticket)
         };
@@ -356,7 +345,6 @@ impl Requests {
                 self.record_success(cx, peer, chain, step, at);
             }
             Outcome::Denied(denial) => {
-                self.record_denial(cx, peer, ticket);
                 if self.needs_second_opinion(cx, ticket, peer, denial) {
                     return self.try_elsewhere(cx, ticket, peer);
                 }
@@ -516,12 +504,8 @@ impl Requests {
         {
             let (chain, fields) = (pending.chain.clone(), pending.fields.clone());
             let hrs = fields.hrs();
-            // Prefer other members until this one answers the request or a ping, or for a while.
-            if let Some(peer) = cx.peers.get_mut(&sent.to) {
-                peer.late_since = Some(cx.now);
-                let outstanding = Outstanding { sent: sent.at, chain: chain.clone(), fields };
-                peer.outstanding.insert(sent.id, outstanding);
-            }
+            let outstanding = Outstanding { sent: sent.at, chain: chain.clone(), fields };
+            self.health.entry(sent.to).or_default().record_late(sent.id, outstanding, cx.now);
             self.record_late(cx, sent.to, chain, hrs);
             self.try_elsewhere(cx, ticket, sent.to);
         }
@@ -578,36 +562,11 @@ impl Requests {
         }
     }
 
-    /// The member has denied a request. Accept one denial that the rule of this member does not
-    /// explain: the coordinator may know of a signature that is on its way here. If none arrives,
-    /// the next such denial counts as a failure.
-    fn record_denial(&mut self, cx: &mut Context, member: MemberId, ticket: u64) {
-        let Some(pending) = self.pending.get(&ticket) else { return };
-        let (chain, hrs) = (pending.chain.clone(), pending.fields.hrs());
-        if cx.participant.ruling(&chain, &pending.fields, cx.wall).is_err() {
-            return;
-        }
-        let health = self.health.entry(member).or_default();
-        let fresh = (chain, hrs, cx.now);
-        let Some((chain, hrs, at)) = health.unexplained_denial.take() else {
-            health.unexplained_denial = Some(fresh);
-            return;
-        };
-        let is_borne_out = cx.is_known_to_be_signed(&chain, hrs);
-        let is_early = cx.now.saturating_duration_since(at) < REPLICATION_TIME;
-        let next = if is_early && !is_borne_out { (chain.clone(), hrs, at) } else { fresh };
-        health.unexplained_denial = Some(next);
-        if !is_early && !is_borne_out {
-            cx.fault(member, Misbehaviour::Refusal);
-            self.record_failure(cx, member, chain, hrs);
-        }
-    }
-
     /// A late answer has arrived. A member that signs was only delayed.
-    fn late_reply(&mut self, cx: &mut Context, member: MemberId, answer: &Forwarded) {
-        let Some(peer) = cx.peers.get_mut(&member) else { return };
-        let Some(outstanding) = peer.outstanding.remove(&answer.id) else { return };
-        peer.late_since = None;
+    fn late_reply(&mut self, cx: &Context, member: MemberId, answer: &Forwarded) {
+        let Some(health) = self.health.get_mut(&member) else { return };
+        let Some(outstanding) = health.outstanding.remove(&answer.id) else { return };
+        health.late_since = None;
         // If the request is still open, its own answer is counted instead.
         if self.forwards.contains_key(&answer.id) {
             return;
@@ -621,18 +580,6 @@ impl Requests {
             self.record_success(cx, member, chain, fields.hrs().step, sent);
         }
     }
-}
-
-/// Drops late requests to which no answer is expected any more.
-pub(crate) fn forget_outstanding(cx: &mut Context) {
-    for peer in cx.peers.values_mut() {
-        peer.outstanding.retain(|_, outstanding| cx.now < outstanding.sent + AVOIDED_FOR);
-    }
-}
-
-fn is_behind(cx: &Context, member: MemberId) -> bool {
-    let since = cx.peers.get(&member).and_then(|peer| peer.late_since);
-    since.is_some_and(|since| cx.now < since + AVOIDED_FOR)
 }
 
 fn reply(

@@ -19,6 +19,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backend::KeyFault;
+use crate::backoff::{Backoff, Pauses};
 
 /// Timeout of a search for credentials.
 pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -58,13 +59,6 @@ enum State {
 pub(super) struct CredentialsCache {
     state: watch::Receiver<(u64, State)>,
     refused: Arc<Notify>,
-}
-
-/// Counts consecutive failures: failed searches, and credentials that AWS refused.
-#[derive(Default)]
-struct Failures {
-    count: u32,
-    last: Option<Instant>,
 }
 
 impl CredentialsCache {
@@ -116,7 +110,7 @@ impl CredentialsCache {
 
 /// The background task: searches for credentials and renews them until the key is dropped.
 async fn keep(load: Load, found: watch::Sender<(u64, State)>, refused: Arc<Notify>) {
-    let mut failures = Failures::default();
+    let mut failures = Backoff::default();
     loop {
         // Search, unless the key is dropped.
         let searched = tokio::select! {
@@ -127,7 +121,9 @@ async fn keep(load: Load, found: watch::Sender<(u64, State)>, refused: Arc<Notif
         let (due, failure) = match searched {
             Ok(loaded) => {
                 let due = match loaded.credentials.expiry() {
-                    Some(end) if left(end).is_zero() => Some(failures.record(MAX_PAUSE)),
+                    Some(end) if left(end).is_zero() => {
+                        Some(after_failure(&mut failures, MAX_PAUSE))
+                    }
                     end => end.map(|end| Instant::now() + renewal(end)),
                 };
                 // Forget a refusal of the previous credentials.
@@ -138,7 +134,7 @@ async fn keep(load: Load, found: watch::Sender<(u64, State)>, refused: Arc<Notif
             Err(text) => {
                 let has_some = !publish_failure(&found, &text, |_| true);
                 let at_most = if has_some { MAX_PAUSE } else { MAX_PAUSE_WITHOUT };
-                (Some(failures.record(at_most)), Some(text))
+                (Some(after_failure(&mut failures, at_most)), Some(text))
             }
         };
         // Wait until then, or until AWS refuses the credentials.
@@ -154,7 +150,7 @@ async fn keep(load: Load, found: watch::Sender<(u64, State)>, refused: Arc<Notif
                 let has_none = publish_failure(&found, &text, |loaded| !has_ended(loaded));
                 due.map(|at| if has_none { at.min(Instant::now() + MAX_PAUSE_WITHOUT) } else { at })
             }
-            None => Some(failures.record(MAX_PAUSE)),
+            None => Some(after_failure(&mut failures, MAX_PAUSE)),
         };
         tokio::select! {
             () = reach(due) => {}
@@ -210,18 +206,10 @@ async fn reach(due: Option<Instant>) {
     }
 }
 
-impl Failures {
-    /// Counts a failure, and returns when to search again: at most `at_most` from now.
-    fn record(&mut self, at_most: Duration) -> Instant {
-        let now = Instant::now();
-        if self.last.is_none_or(|last| now.duration_since(last) > FORGET_AFTER) {
-            self.count = 0;
-        }
-        let wait = SEARCH_EVERY.saturating_mul(2_u32.saturating_pow(self.count)).min(at_most);
-        self.count = self.count.saturating_add(1);
-        self.last = Some(now);
-        now + wait
-    }
+/// Counts a failed search, or credentials that AWS refused, and returns when to search again.
+fn after_failure(failures: &mut Backoff, longest: Duration) -> Instant {
+    let pauses = Pauses { first: SEARCH_EVERY, longest, forgiven_after: FORGET_AFTER };
+    failures.pause(pauses, Instant::now().into_std()).into()
 }
 
 fn left(end: SystemTime) -> Duration {

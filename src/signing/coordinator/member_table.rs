@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::commitments::{Commitments, Decoded, Seen};
 use super::open_sets::Round;
-use super::penalty::Penalty;
+use crate::backoff::{Backoff, Pauses};
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{Misbehaviour, Signer, SigningSet};
 use crate::signing::latency_estimator::LatencyEstimator;
@@ -24,6 +24,14 @@ const SLOW_IN_A_ROW: u32 = 2;
 const HANGS_AFTER: Duration = Duration::from_secs(1);
 /// How long a suspect member is avoided before it is tried again.
 const SUSPICION: Duration = Duration::from_secs(2);
+/// How long a member is asked last after it has cheated.
+const PENALTY: Pauses = Pauses {
+    first: Duration::from_secs(2),
+    longest: Duration::from_secs(1024),
+    forgiven_after: Duration::from_secs(3600),
+};
+/// The number of refusals in a row at which a member is asked last.
+const MOST_REFUSALS: u32 = 3;
 
 /// All members as the coordinator of this node sees them, itself included.
 pub(crate) struct MemberTable {
@@ -49,7 +57,10 @@ struct Entry {
     /// When it was late without any message since. The member is treated as gone even if its link
     /// is up.
     silent_since: Option<Instant>,
-    penalty: Penalty,
+    /// It has cheated. That outlives its link.
+    penalty: Backoff,
+    /// How often in a row it has refused what others signed.
+    refusals: u32,
     shortage_reported: bool,
 }
 
@@ -192,7 +203,7 @@ impl MemberTable {
                 Decoded::Nothing => {}
                 Decoded::One => return true,
                 Decoded::Bad => {
-                    entry.penalty.penalise(now);
+                    entry.penalise(now);
                     self.faults.push((member, Misbehaviour::BadCommitment));
                     return true;
                 }
@@ -207,7 +218,7 @@ impl MemberTable {
         let Some(entry) = self.entries.get_mut(&member) else { return false };
         let decoded = entry.commitments.make_ready(nonces);
         if decoded == Decoded::Bad {
-            entry.penalty.penalise(now);
+            entry.penalise(now);
             self.faults.push((member, Misbehaviour::BadCommitment));
         }
         decoded == Decoded::One
@@ -253,16 +264,16 @@ impl MemberTable {
     /// A member has cheated. Honest members are asked before it, for longer each time.
     pub(crate) fn penalise(&mut self, member: MemberId, now: Instant) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            entry.penalty.penalise(now);
+            entry.penalise(now);
         }
     }
 
     /// A member has refused what others signed. One that does so every time is asked last for a
     /// while, even if it is the fastest.
     pub(crate) fn refused(&mut self, member: MemberId, now: Instant) {
-        if let Some(entry) = self.entries.get_mut(&member)
-            && entry.penalty.refused()
-        {
+        let Some(entry) = self.entries.get_mut(&member) else { return };
+        entry.refusals = entry.refusals.saturating_add(1);
+        if entry.refusals >= MOST_REFUSALS {
             entry.suspect_until = Some(now + SUSPICION);
         }
     }
@@ -270,7 +281,7 @@ impl MemberTable {
     /// A member's share is part of a signature.
     pub(crate) fn gave(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
-            entry.penalty.gave();
+            entry.refusals = 0;
         }
     }
 
@@ -310,7 +321,7 @@ impl MemberTable {
         let mut ranked: Vec<_> = able
             .map(|(&member, entry)| {
                 let late = wanted.late.contains(&member);
-                let lost = entry.penalty.is_penalised(now);
+                let lost = entry.penalty.is_paused(now);
                 let slow = entry.latency.is_known_to_take(SUSPICIOUS, now);
                 let other = member != self.me || slow;
                 let rank = (late, lost, entry.is_suspect(now), other, entry.latency.expected(now));
@@ -386,8 +397,16 @@ impl Entry {
             slow_answer_at: None,
             suspect_until: None,
             silent_since: None,
-            penalty: Penalty::default(),
+            penalty: Backoff::default(),
+            refusals: 0,
             shortage_reported: false,
+        }
+    }
+
+    /// Further cases during a penalty count as the same one.
+    fn penalise(&mut self, now: Instant) {
+        if !self.penalty.is_paused(now) {
+            self.penalty.pause(PENALTY, now);
         }
     }
 
@@ -417,6 +436,6 @@ impl Entry {
     fn is_suspect(&self, now: Instant) -> bool {
         self.suspect_until.is_some_and(|until| until > now)
             || self.silent_since.is_some()
-            || self.penalty.is_penalised(now)
+            || self.penalty.is_paused(now)
     }
 }

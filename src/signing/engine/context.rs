@@ -10,10 +10,9 @@ use super::hindrance::Hindrance;
 use super::misfits::Misfits;
 use super::{Cause, Effect, PeerSnapshot, Replica};
 use crate::backend::KeyFault;
-use crate::protocol::{LinkId, Message, Misbehaviour, Report, RequestId, SignedIncarnation};
+use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};
 use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, Present};
-use crate::signing::requests::Outstanding;
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::{Mark, Record};
@@ -56,18 +55,12 @@ pub(crate) struct Peer {
     /// The number of its requests that this node coordinates.
     pub(super) forwarded: usize,
     pub(crate) ping: Option<(u64, Instant)>,
-    /// When it last failed to answer a request in time. Others are asked until it answers, or for a
-    /// while.
-    pub(crate) late_since: Option<Instant>,
-    /// The requests that it has not answered in time.
-    pub(crate) outstanding: BTreeMap<RequestId, Outstanding>,
     pub(crate) seen: PeerSnapshot,
 }
 
 impl Peer {
     pub(super) fn new(link: LinkId) -> Self {
-        let (outstanding, seen) = (BTreeMap::new(), PeerSnapshot::default());
-        Self { link, forwarded: 0, ping: None, late_since: None, outstanding, seen }
+        Self { link, forwarded: 0, ping: None, seen: PeerSnapshot::default() }
     }
 }
 
@@ -159,13 +152,6 @@ impl Context {
         {
             self.coordinator.learn(chain, verified);
         }
-    }
-
-    /// Whether a signature at or above this H/R/S is known here or replicated by Raft.
-    pub(crate) fn is_known_to_be_signed(&mut self, chain: &ChainId, hrs: Hrs) -> bool {
-        self.learn_replicated(chain, |_| true);
-        let settled = self.coordinator.settled(chain);
-        settled.is_some_and(|settled| settled.fields().hrs() >= hrs)
     }
 
     /// Why requests of this chain fail now.

@@ -6,46 +6,63 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use crate::backoff::{Backoff, Pauses};
+use crate::privval::Fields;
+use crate::protocol::RequestId;
 use crate::signing::latency_estimator::LatencyEstimator;
 use crate::types::{ChainId, Hrs, Step};
 
 /// Failures in a row after which a member is avoided.
 const MOST_FAILURES: u32 = 3;
-/// How long a member is avoided. The time doubles with each further case,
-const AVOIDED: Duration = Duration::from_secs(10);
-/// up to `AVOIDED << MOST_DOUBLED`, which is 11 minutes.
-const MOST_DOUBLED: u32 = 6;
-/// After this long without being avoided, the count starts again.
-const FORGIVEN: Duration = Duration::from_secs(3600);
+/// How long it is avoided then.
+const AVOIDED: Pauses = Pauses {
+    first: Duration::from_secs(10),
+    longest: Duration::from_secs(640),
+    forgiven_after: Duration::from_secs(3600),
+};
+/// After a missed deadline, it is avoided for this long, or until it answers.
+const LATE_FOR: Duration = Duration::from_secs(2);
+
+/// A forwarded request that was not answered in time.
+#[derive(Debug)]
+pub(super) struct Outstanding {
+    /// When it was forwarded.
+    pub(super) sent: Instant,
+    pub(super) chain: ChainId,
+    pub(super) fields: Fields,
+}
 
 /// The record of one member. It survives reconnects.
-#[derive(Clone, Debug, Default)]
+#[derive(Debug, Default)]
 pub(super) struct CoordinatorHealth {
     /// Failures in a row by chain and step, so that a member that fails only some of them cannot
     /// make up for it with the others. Also the H/R/S of the last failure: if contents conflict,
     /// one step may fail repeatedly with any coordinator, and counts once.
     failures: BTreeMap<(ChainId, Step), (u32, Hrs)>,
-    avoid_until: Option<Instant>,
-    /// How often the member was avoided.
-    times: u32,
+    avoided: Backoff,
+    /// When it last failed to answer a request in time, unless it has answered anything since.
+    pub(super) late_since: Option<Instant>,
+    pub(super) outstanding: BTreeMap<RequestId, Outstanding>,
     /// How long the member takes to answer a request, by chain.
     speed: BTreeMap<ChainId, LatencyEstimator>,
-    /// A denial that the rule of this member did not explain, and when it came.
-    pub(super) unexplained_denial: Option<(ChainId, Hrs, Instant)>,
 }
 
 impl CoordinatorHealth {
     pub(super) fn is_avoided(&self, now: Instant) -> bool {
-        self.avoid_until.is_some_and(|until| until > now)
+        self.avoided.is_paused(now) || self.late_since.is_some_and(|since| now < since + LATE_FOR)
     }
 
     /// Avoids the member for a while.
     pub(super) fn avoid(&mut self, now: Instant) {
-        let since = self.avoid_until.map(|until| now.saturating_duration_since(until));
-        let times = if since >= Some(FORGIVEN) { 0 } else { self.times };
         self.failures.clear();
-        self.times = times.saturating_add(1);
-        self.avoid_until = Some(now + AVOIDED * 2_u32.pow(times.min(MOST_DOUBLED)));
+        self.avoided.pause(AVOIDED, now);
+    }
+
+    /// The member has missed a deadline. No answer is expected any more to requests that are late for long.
+    pub(super) fn record_late(&mut self, id: RequestId, request: Outstanding, now: Instant) {
+        self.late_since = Some(now);
+        self.outstanding.retain(|_, it| now < it.sent + LATE_FOR);
+        self.outstanding.insert(id, request);
     }
 
     /// The member has signed a request within this time.
@@ -58,7 +75,6 @@ impl CoordinatorHealth {
     ) {
         self.speed.entry(chain.clone()).or_default().sample(took, now);
         self.failures.remove(&(chain, step));
-        self.unexplained_denial = None;
     }
 
     /// The member has failed a request.

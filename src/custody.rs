@@ -23,7 +23,7 @@ mod holders;
 mod member;
 
 pub use adopt::{Adoption, LastSigned, PublicShard, Shard};
-pub use call::{Bytes, Call, Generation, Holding, Proposal, Reply, SplitKey};
+pub use call::{Bytes, Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use error::CustodyError;
 pub use holders::Wish;
 pub use member::{Local, Member, Peers, Vault};

@@ -12,8 +12,8 @@ pub use cosigner_core::protocol::*;
 pub(crate) use identity::pin_of;
 pub use identity::{Identity, IdentityError};
 pub use message::{
-    Forward, Forwarded, Hello, Message, Outcome, RecoveryAnswer, RecoveryBody, Report, RequestId,
-    Signed, Standing,
+    Declined, Forward, Forwarded, Hello, Message, Outcome, RecoveryAnswer, RecoveryBody, Report,
+    RequestId, Signed, Standing, Verdict,
 };
 pub use misbehaviour::Misbehaviour;
 pub use signed_incarnation::{

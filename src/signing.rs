@@ -22,7 +22,7 @@ mod task;
 mod verified;
 mod whole_keys;
 
-pub use crate::protocol::Misbehaviour;
+pub use crate::protocol::{Misbehaviour, Verdict};
 pub use coordinator::raw_session::{RawReply, RawRequestTrace, RawVerdict};
 pub use coordinator::{Coordinator, Origin};
 pub use cosigner_core::key::{ChainKey, ChainKeyError, WholeKeyInfo};
@@ -31,11 +31,12 @@ pub use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 pub use cosigner_core::state_current::{DiskAtStart, Holders, Start, StateCurrent};
 pub use engine::hindrance::Hindrance;
 pub use engine::{
-    Cause, ChainSnapshot, Effect, Engine, EngineOptions, Input, PeerSnapshot, Replica, Reply,
-    Snapshot, Verdict,
+    Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot, Replica,
+    Snapshot,
 };
 pub use recovery::RecoverySnapshot;
 pub use request_trace::{RequestTrace, TracedAnswer};
+pub use requests::KEEP_OPEN;
 pub use requests::route::{Route, route};
 pub use task::{Computed, Task};
 

@@ -17,4 +17,4 @@ mod sign;
 pub use address::{Address, AddressError};
 pub use control::{Connection, ConnectionState, Control};
 pub use run::run;
-pub use sign::{RawRequestFor, Sign, SignRequestFor};
+pub use sign::Sign;

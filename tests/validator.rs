@@ -4,11 +4,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cosigner::privval::noise::Identity;
-use cosigner::privval::{ExtensionSignature, Fields, VoteKind, proto, sign_bytes};
+use cosigner::privval::{ExtensionSignature, Fields, SignRequest, VoteKind, proto, sign_bytes};
 use cosigner::protocol::Signed;
 use cosigner::signing::Verdict;
 use cosigner::types::{Algorithm, ChainId, PublicKey, Signature};
-use cosigner::validator::{Connection, ConnectionState, Control, Sign, SignRequestFor};
+use cosigner::validator::{Connection, ConnectionState, Control, Sign};
 use cosigner::watermark::Denial;
 use ed25519_dalek::{Signer as _, SigningKey};
 use tempfile::TempDir;
@@ -30,7 +30,7 @@ const CHAIN: &str = "test-chain-1";
 struct Fake {
     key: SigningKey,
     script: Arc<Mutex<VecDeque<Verdict>>>,
-    asked: Arc<Mutex<Vec<SignRequestFor>>>,
+    asked: Arc<Mutex<Vec<(ChainId, SignRequest)>>>,
     begun: Arc<Semaphore>,
     gate: Arc<Semaphore>,
 }
@@ -60,7 +60,7 @@ impl Fake {
         PublicKey::ed25519(self.key.verifying_key().to_bytes())
     }
 
-    fn asked(&self) -> Vec<SignRequestFor> {
+    fn asked(&self) -> Vec<(ChainId, SignRequest)> {
         self.asked.lock().unwrap().clone()
     }
 
@@ -79,14 +79,14 @@ impl Sign for Fake {
         (chain == CHAIN).then(|| self.public())
     }
 
-    async fn sign(&self, request: SignRequestFor) -> Verdict {
-        self.asked.lock().unwrap().push(request.clone());
+    async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
+        self.asked.lock().unwrap().push((chain.clone(), request.clone()));
         self.begun.add_permits(1);
         self.gate.acquire().await.unwrap().forget();
         if let Some(verdict) = self.script.lock().unwrap().pop_front() {
             return verdict;
         }
-        let SignRequestFor { chain, fields, extension, .. } = request;
+        let SignRequest { fields, extension } = request;
         let hrs = fields.hrs();
         Verdict::Signed(Signed {
             signature: self.signature(&sign_bytes(&chain, &fields)),
@@ -187,8 +187,8 @@ async fn serves_blocks_on_every_transport() {
             assert_eq!((summary.blocks, summary.retries, summary.connections), (2, 0, 1));
             let asked = signer.asked();
             assert_eq!(asked.len(), 6);
-            assert!(asked.iter().all(|request| request.validator.to_string() == node.address()));
-            let length = asked[2].extension.as_ref().map(|extension| extension.bytes().len());
+            assert!(asked.iter().all(|(chain, _)| chain.as_str() == CHAIN));
+            let length = asked[2].1.extension.as_ref().map(|extension| extension.bytes().len());
             assert_eq!(length, extension_bytes, "{address}");
             until(&control, all_are(ConnectionState::Connected)).await;
             run.abort();
@@ -526,8 +526,7 @@ async fn the_node_stops_at_a_wrong_signature_and_at_another_key() {
         let (stopped, ()) = tokio::join!(drive(&mut node, &plan, &mut summary, |_| {}), async {
             for number in 0..=step.min(2) {
                 signer.asked_again().await;
-                let SignRequestFor { chain, fields, extension, .. } =
-                    signer.asked()[number].clone();
+                let (chain, SignRequest { fields, extension }) = signer.asked()[number].clone();
                 let right = signer.signature(&sign_bytes(&chain, &fields));
                 let signature = if number == step { wrong.clone() } else { right };
                 let timestamp = fields.timestamp();

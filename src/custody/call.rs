@@ -161,7 +161,7 @@ pub struct Proposal {
 /// The answer to a [`Call`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum Reply {
+pub enum CallReply {
     /// Why not.
     Refused(String),
     /// To [`Call::Look`].

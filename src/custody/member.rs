@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use zeroize::Zeroizing;
 
 use super::adopt::KeptShard;
-use super::call::{Bytes, Call, Generation, Holding, Proposal, Reply, SplitKey};
+use super::call::{Bytes, Call, CallReply, Generation, Holding, Proposal, SplitKey};
 use super::ceremony::Ceremony;
 use super::error::CustodyError;
 use super::holders::{Holders, Wish};
@@ -22,8 +22,11 @@ use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
 /// The way to the other members.
 pub trait Peers: Send + Sync {
     /// Asks another member. An error says why there is no answer.
-    fn call(&self, to: MemberId, call: &Call)
-    -> impl Future<Output = Result<Reply, String>> + Send;
+    fn call(
+        &self,
+        to: MemberId,
+        call: &Call,
+    ) -> impl Future<Output = Result<CallReply, String>> + Send;
 }
 
 /// What this member keeps. An error says what is wrong, and what to do.
@@ -158,32 +161,32 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 
     /// Answers another member, or this one.
-    pub async fn answer(&self, from: MemberId, call: Call) -> Reply {
+    pub async fn answer(&self, from: MemberId, call: Call) -> CallReply {
         let answered = match call {
-            Call::Look { chain } => self.holding(&chain).await.map(Reply::Holds),
-            Call::Shard { chain } => self.public_shard(&chain).map(Reply::Shard),
-            Call::Deal(proposal) => self.deal(&proposal).await.map(Reply::Dealt),
+            Call::Look { chain } => self.holding(&chain).await.map(CallReply::Holds),
+            Call::Shard { chain } => self.public_shard(&chain).map(CallReply::Shard),
+            Call::Deal(proposal) => self.deal(&proposal).await.map(CallReply::Dealt),
             Call::Agree { run, dealings } => {
-                self.run(&run, |ceremony| ceremony.agree(&dealings)).map(Reply::Agreed)
+                self.run(&run, |ceremony| ceremony.agree(&dealings)).map(CallReply::Agreed)
             }
-            Call::Store { run } => self.store(&run).await.map(Reply::Stored),
+            Call::Store { run } => self.store(&run).await.map(CallReply::Stored),
             Call::Part { run, transcript } => self
                 .run(&run, |ceremony| ceremony.part(from, &transcript))
-                .map(|part| Reply::Part(Bytes(part.to_vec()))),
+                .map(|part| CallReply::Part(Bytes(part.to_vec()))),
             Call::Use { chain, generation, serial, key } => {
                 self.put_in_force(&chain, generation, serial, key).await.map(done)
             }
-            Call::Marks { chain } => self.marks(&chain).await.map(Reply::Marks),
+            Call::Marks { chain } => self.marks(&chain).await.map(CallReply::Marks),
             Call::Settle { chain, generation } => {
-                self.settle(&chain, generation).await.map(|()| Reply::Done)
+                self.settle(&chain, generation).await.map(|()| CallReply::Done)
             }
             Call::Forget { chain, generation } => self.forget(&chain, generation).await.map(done),
-            Call::TellSettings { chain } => self.settings(&chain).await.map(Reply::Settings),
+            Call::TellSettings { chain } => self.settings(&chain).await.map(CallReply::Settings),
             Call::Settings { chain, lines } => {
-                self.take_settings(&chain, lines).await.map(|()| Reply::Done)
+                self.take_settings(&chain, lines).await.map(|()| CallReply::Done)
             }
         };
-        answered.unwrap_or_else(|why| Reply::Refused(why.to_string()))
+        answered.unwrap_or_else(|why| CallReply::Refused(why.to_string()))
     }
 
     async fn settings(&self, chain: &str) -> Result<String, CustodyError> {
@@ -373,7 +376,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let call = Call::Marks { chain: chain.to_string() };
         let replies = self.ask_others(members.iter().copied(), &call).await;
         let records = answers_of_all(replies, |reply| match reply {
-            Reply::Marks(record) => Ok(record),
+            CallReply::Marks(record) => Ok(record),
             other => Err(other),
         })?;
         let records = records.into_values().flatten().collect();
@@ -386,7 +389,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let call = Call::Part { run: run.clone(), transcript: transcript.clone() };
         let replies = self.ask_others(dealers.iter().copied(), &call).await;
         let mut parts = answers_of_all(replies, |reply| match reply {
-            Reply::Part(part) => Ok(Zeroizing::new(part.0)),
+            CallReply::Part(part) => Ok(Zeroizing::new(part.0)),
             other => Err(other),
         })?;
         let (chain, holders) =
@@ -535,7 +538,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let (mut left, mut unfit) = (holders.members.clone(), Vec::new());
         for (member, reply) in self.ask_others(holders.members.iter().copied(), &call).await {
             match reply {
-                Ok(Reply::Holds(holding)) if is_fit(&holding) => {}
+                Ok(CallReply::Holds(holding)) if is_fit(&holding) => {}
                 Err(_) if gone.contains(&member) => drop(left.remove(&member)),
                 _ => unfit.push(member),
             }
@@ -559,8 +562,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
     ) -> Vec<MemberId> {
         let call = Call::Look { chain: chain.to_string() };
         let replies = self.ask_others(members.iter().copied(), &call).await;
-        let is_unfit = |reply: &Result<Reply, String>| match reply {
-            Ok(Reply::Holds(holding)) => !is_fit(holding),
+        let is_unfit = |reply: &Result<CallReply, String>| match reply {
+            Ok(CallReply::Holds(holding)) => !is_fit(holding),
             _ => true,
         };
         let unfit = replies.into_iter().filter(|(_, reply)| is_unfit(reply));
@@ -572,7 +575,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         &self,
         members: impl Iterator<Item = MemberId>,
         call: &Call,
-    ) -> Vec<(MemberId, Result<Reply, String>)> {
+    ) -> Vec<(MemberId, Result<CallReply, String>)> {
         let others = members.filter(|member| *member != self.me);
         join_all(others.map(|member| async move { (member, self.peers.call(member, call).await) }))
             .await
@@ -597,8 +600,8 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn done(left: Option<String>) -> Reply {
-    left.map_or(Reply::Done, Reply::DoneBut)
+fn done(left: Option<String>) -> CallReply {
+    left.map_or(CallReply::Done, CallReply::DoneBut)
 }
 
 /// Hash of a member list without this chain's key.
@@ -608,8 +611,8 @@ fn list(cluster: &Cluster, chain: &ChainId) -> Bytes {
 
 /// What all of them have answered, or why some have not. `answer` gives a reply back that is none.
 fn answers_of_all<T>(
-    replies: Vec<(MemberId, Result<Reply, String>)>,
-    answer: impl Fn(Reply) -> Result<T, Reply>,
+    replies: Vec<(MemberId, Result<CallReply, String>)>,
+    answer: impl Fn(CallReply) -> Result<T, CallReply>,
 ) -> Result<BTreeMap<MemberId, T>, CustodyError> {
     let (mut answers, mut missing) = (BTreeMap::new(), Vec::new());
     for (member, reply) in replies {
@@ -622,9 +625,9 @@ fn answers_of_all<T>(
 }
 
 /// Why a reply does not help.
-fn unexpected(reply: Reply) -> String {
+fn unexpected(reply: CallReply) -> String {
     match reply {
-        Reply::Refused(why) => format!("refuses: {why}"),
+        CallReply::Refused(why) => format!("refuses: {why}"),
         _ => "gives an answer to another question".to_owned(),
     }
 }

@@ -10,8 +10,8 @@ use std::sync::{Arc, Mutex, Weak};
 use rand_core::TryRng as _;
 
 use super::{
-    Bytes, Call, CustodyError, Generation, Local, Member, Peers, Proposal, Reply, SplitKey, Vault,
-    Wish,
+    Bytes, Call, CallReply, CustodyError, Generation, Local, Member, Peers, Proposal, SplitKey,
+    Vault, Wish,
 };
 use crate::frost::deal::deal;
 use crate::frost::{SigningShare, combine};
@@ -272,7 +272,7 @@ impl Peers for Net {
         &self,
         to: MemberId,
         call: &Call,
-    ) -> impl Future<Output = Result<Reply, String>> + Send {
+    ) -> impl Future<Output = Result<CallReply, String>> + Send {
         let (from, world, call) = (self.0, self.1.upgrade().unwrap(), call.clone());
         let answered: Pin<Box<dyn Future<Output = _> + Send>> = Box::pin(async move {
             // In any order.
@@ -505,8 +505,8 @@ fn use_it(world: &World, generation: Generation) -> Call {
     Call::Use { chain: chain().to_string(), generation, serial: 3, key }
 }
 
-fn is_refused(reply: Reply, says: &str) {
-    let Reply::Refused(why) = reply else { panic!("{reply:?}") };
+fn is_refused(reply: CallReply, says: &str) {
+    let CallReply::Refused(why) = reply else { panic!("{reply:?}") };
     assert!(why.contains(says), "{why}");
 }
 
@@ -534,7 +534,7 @@ async fn shares_that_somebody_has_not_who_is_to_leave_are_not_put_in_force() {
     // Only if it was gone when he said so.
     *world.has_lost.lock().unwrap() = true;
     one.agree(&chain(), &leave).await.unwrap();
-    assert_eq!(ask().await, Reply::Done);
+    assert_eq!(ask().await, CallReply::Done);
 }
 
 #[tokio::test]
@@ -626,7 +626,7 @@ async fn former_shares_are_wiped_only_where_all_use_the_new_ones() {
     is_refused(world.process(id(1)).answer(id(2), forget()).await, "member 1 has not");
     for member in [1, 2] {
         let call = use_it(&world, generation);
-        assert_eq!(world.process(id(member)).answer(id(1), call).await, Reply::Done);
+        assert_eq!(world.process(id(member)).answer(id(1), call).await, CallReply::Done);
     }
     is_refused(world.process(id(1)).answer(id(2), forget()).await, "member 3 has not");
     assert_eq!(world.disks[&id(1)].lock().unwrap().held.len(), 2);
@@ -637,16 +637,16 @@ async fn what_was_signed_is_learnt_only_once_nobody_has_former_shares() {
     let (world, generation) = made_and_not_used().await;
     for member in [1, 2, 3] {
         let call = use_it(&world, generation);
-        assert_eq!(world.process(id(member)).answer(id(1), call).await, Reply::Done);
+        assert_eq!(world.process(id(member)).answer(id(1), call).await, CallReply::Done);
     }
     world.disks[&id(1)].lock().unwrap().is_settled = false;
     let settle = || Call::Settle { chain: chain().to_string(), generation };
     is_refused(world.process(id(1)).answer(id(2), settle()).await, "members 2 and 3 have not");
     for member in [1, 2, 3] {
         let forget = Call::Forget { chain: chain().to_string(), generation };
-        assert_eq!(world.process(id(member)).answer(id(1), forget).await, Reply::Done);
+        assert_eq!(world.process(id(member)).answer(id(1), forget).await, CallReply::Done);
     }
-    assert_eq!(world.process(id(1)).answer(id(2), settle()).await, Reply::Done);
+    assert_eq!(world.process(id(1)).answer(id(2), settle()).await, CallReply::Done);
     assert!(world.disks[&id(1)].lock().unwrap().is_settled);
 }
 
@@ -658,7 +658,7 @@ async fn nobody_learns_from_a_disk_that_may_have_gone_back() {
         let call = Call::Marks { chain: chain().to_string() };
         async { world.process(id(2)).answer(id(1), call).await }
     };
-    assert!(matches!(marks().await, Reply::Marks(Some(_))));
+    assert!(matches!(marks().await, CallReply::Marks(Some(_))));
     world.disks[&id(2)].lock().unwrap().is_unproven = true;
     is_refused(marks().await, "member 2");
 }
@@ -757,7 +757,7 @@ async fn a_holder_that_is_lost_in_the_middle_of_a_change_can_be_removed() {
 async fn nobody_goes_back_to_earlier_shares() {
     let (world, generation) = made_and_not_used().await;
     let call = |generation| use_it(&world, generation);
-    assert_eq!(world.process(id(1)).answer(id(1), call(generation)).await, Reply::Done);
+    assert_eq!(world.process(id(1)).answer(id(1), call(generation)).await, CallReply::Done);
     let former = *world.disks[&id(1)].lock().unwrap().held.keys().next().unwrap();
     is_refused(world.process(id(1)).answer(id(2), call(former)).await, "has later shares already");
 }
@@ -779,14 +779,14 @@ async fn a_part_is_only_for_who_has_the_same_dealings() {
     let mut dealings = BTreeMap::new();
     for member in 1..=3 {
         let reply = world.process(id(member)).answer(id(1), Call::Deal(proposal.clone())).await;
-        let Reply::Dealt(Some(dealing)) = reply else { panic!("{reply:?}") };
+        let CallReply::Dealt(Some(dealing)) = reply else { panic!("{reply:?}") };
         dealings.insert(member, dealing);
     }
     let one = world.process(id(1));
     let agree = Call::Agree { run: run.clone(), dealings };
-    let Reply::Agreed(transcript) = one.answer(id(1), agree).await else { panic!() };
+    let CallReply::Agreed(transcript) = one.answer(id(1), agree).await else { panic!() };
     let part = |transcript| Call::Part { run: run.clone(), transcript };
-    assert!(matches!(one.answer(id(2), part(transcript)).await, Reply::Part(_)));
+    assert!(matches!(one.answer(id(2), part(transcript)).await, CallReply::Part(_)));
     is_refused(one.answer(id(2), part(Bytes(vec![0; 32]))).await, "different dealings");
 }
 

@@ -12,7 +12,7 @@ use super::event::RaftCommand;
 use crate::history::{Event, History};
 use crate::ops::{RequestStats, write_line, write_raw_line};
 use crate::raft::Settled;
-use crate::signing::{RawReply, Reply, RequestTrace};
+use crate::signing::{Conclusion, RawReply, RequestTrace};
 use crate::types::{ChainId, Hrs};
 
 /// After this long without events the engine counts as idle. A precommit follows its prevote
@@ -28,7 +28,7 @@ pub(super) type Newest = Box<dyn Fn(&ChainId) -> Option<Hrs> + Send>;
 
 /// Work that was deferred until the engine is idle.
 pub(super) struct DeferredWork {
-    replies: Vec<(Reply, Instant)>,
+    replies: Vec<(Conclusion, Instant)>,
     raw_replies: Vec<(RawReply, Instant)>,
     coordinated: Vec<RequestTrace>,
     settled: BTreeMap<ChainId, Settled>,
@@ -60,7 +60,7 @@ impl DeferredWork {
         }
     }
 
-    pub(super) fn reply(&mut self, reply: Reply, answered: Instant) {
+    pub(super) fn reply(&mut self, reply: Conclusion, answered: Instant) {
         self.since.get_or_insert(answered);
         self.replies.push((reply, answered));
     }

@@ -11,15 +11,16 @@ use tracing::{debug, warn};
 
 use super::compute::Compute;
 use super::deferred_work::{DeferredWork, QUIET};
-use super::event::{AttemptResult, Ending, EngineStatus, Event};
+use super::event::{Ending, EngineStatus, Event};
 use super::incarnation_keeper::{Keeper, Task};
 use super::key_threads::{KeyThread, no_thread};
 use super::steps;
 use super::writers::Writer;
 use crate::history::Now;
 use crate::peer::{self, Link, Permit};
+use crate::privval::SignRequest;
 use crate::protocol::LinkId;
-use crate::signing::{Effect, Engine, Input, RawReply, RawVerdict, Reply, Verdict};
+use crate::signing::{Conclusion, Effect, Engine, Input, RawReply, RawVerdict, Verdict};
 use crate::types::{ChainId, MemberId, UnixMillis};
 use crate::validator::Control;
 use crate::watermark::Record;
@@ -49,7 +50,7 @@ pub(super) struct EngineThread {
     raft_generations: watch::Sender<BTreeMap<MemberId, u64>>,
     /// How many messages of each link are being prepared.
     preparing: HashMap<LinkId, usize>,
-    requests: HashMap<u64, (Instant, oneshot::Sender<AttemptResult>)>,
+    requests: HashMap<u64, (Instant, oneshot::Sender<Verdict>)>,
     raw_requests: HashMap<u64, oneshot::Sender<RawVerdict>>,
     next_ticket: u64,
     deferred_work: DeferredWork,
@@ -122,7 +123,7 @@ impl EngineThread {
                 () = sleep_until(wake.into()) => {
                     let now = Instant::now();
                     if self.engine.next_timer() <= now {
-                        self.input(Input::Timer);
+                        self.timer();
                     } else if self.engine.work_raw(now) {
                         self.carry_out();
                         tokio::task::yield_now().await;
@@ -206,18 +207,17 @@ impl EngineThread {
 
     fn event(&mut self, event: Event) {
         match event {
-            Event::Ask { chain, fields, extension, received, reply } => {
+            Event::Sign(chain, SignRequest { fields, extension }, reply) => {
                 steps::reached("asked");
                 let ticket = self.ticket();
-                self.requests.insert(ticket, (received, reply));
+                self.requests.insert(ticket, (Instant::now(), reply));
                 self.input_or_prepare(Input::Ask { ticket, chain, fields, extension }, None);
             }
-            Event::AskRaw { chain, message, reply } => {
+            Event::SignRaw(chain, message, reply) => {
                 let ticket = self.ticket();
                 self.raw_requests.insert(ticket, reply);
                 self.input(Input::AskRaw { ticket, chain, message });
             }
-            Event::NotSigned(reply) => self.deferred_work.reply(*reply, Instant::now()),
             Event::Input(input) => self.input(input),
             Event::Prepared(input, permit) => self.prepared(*input, permit),
             Event::EngineStatus(reply) => {
@@ -231,6 +231,15 @@ impl EngineThread {
             Event::HomeChanges(counted) => self.keep(Task::Count(counted)),
             Event::Stop(_) => {}
         }
+    }
+
+    /// Requests are tried again at a timer, but only for a validator that waits.
+    fn timer(&mut self) {
+        let gone = self.requests.iter().filter(|(_, (_, waiting))| waiting.is_closed());
+        for ticket in gone.map(|(ticket, _)| *ticket).collect::<Vec<u64>>() {
+            self.input(Input::Abandoned(ticket));
+        }
+        self.input(Input::Timer);
     }
 
     const fn ticket(&mut self) -> u64 {
@@ -380,17 +389,11 @@ impl EngineThread {
         self.deferred_work.raw_reply(reply, Instant::now());
     }
 
-    fn reply(&mut self, mut reply: Reply) {
+    fn reply(&mut self, mut reply: Conclusion) {
         steps::reached("settled");
         if let Some((received, waiting)) = self.requests.remove(&reply.ticket) {
             reply.trace.received = received;
-            if matches!(reply.verdict, Verdict::NotNow(_)) {
-                if let Err(Err(reply)) = waiting.send(Err(Box::new(reply))) {
-                    self.deferred_work.reply(*reply, Instant::now());
-                }
-                return;
-            }
-            let is_gone = waiting.send(Ok(reply.verdict.clone())).is_err();
+            let is_gone = waiting.send(reply.verdict.clone()).is_err();
             if is_gone && matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
                 // The engine keeps the signature and returns it if the validator asks again.
                 let why = "signed too late: the validator had stopped waiting".to_owned();

@@ -1,34 +1,21 @@
 //! The events between the signing engine and the other threads of a node.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
 
 use tokio::sync::oneshot;
 
 use crate::ops::RequestStats;
 use crate::peer::Permit;
-use crate::privval::{Extension, Fields, RawMessage};
+use crate::privval::{RawMessage, SignRequest};
 use crate::raft::Settled;
-use crate::signing::{Input, RawVerdict, Reply, Snapshot, Verdict};
+use crate::signing::{Input, RawVerdict, Snapshot, Verdict};
 use crate::types::{ChainId, Incarnation, MemberId};
 
 /// An event for the engine. Messages of other members come by a channel of their own.
 pub(super) enum Event {
-    Ask {
-        chain: ChainId,
-        fields: Fields,
-        extension: Option<Extension>,
-        /// When the validator asked. This may be a later attempt at its request.
-        received: Instant,
-        reply: oneshot::Sender<AttemptResult>,
-    },
-    /// A request has failed for good: no attempt could sign it.
-    NotSigned(Box<Reply>),
-    AskRaw {
-        chain: ChainId,
-        message: RawMessage,
-        reply: oneshot::Sender<RawVerdict>,
-    },
+    /// A request of a validator, and who waits for it.
+    Sign(ChainId, SignRequest, oneshot::Sender<Verdict>),
+    SignRaw(ChainId, RawMessage, oneshot::Sender<RawVerdict>),
     /// An input that the engine handles directly.
     Input(Input),
     /// An input that another thread has prepared, with the permit of its message.
@@ -38,10 +25,6 @@ pub(super) enum Event {
     HomeChanges(oneshot::Sender<()>),
     Stop(oneshot::Sender<()>),
 }
-
-/// The result of one attempt at a request. An error is a failure that is not counted yet, because
-/// another attempt may follow.
-pub(super) type AttemptResult = Result<Verdict, Box<Reply>>;
 
 /// What `/status` shows of the engine.
 pub(super) struct EngineStatus {

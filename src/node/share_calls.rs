@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::event::{EngineStatus, Event};
 use super::share_maker::{STOPPING, ShareMaker};
-use crate::custody::{Call, Peers, Reply};
+use crate::custody::{Call, CallReply, Peers};
 use crate::peer::{RaftCallError, RaftChannels};
 use crate::signing::Snapshot;
 use crate::types::{Incarnation, MemberId};
@@ -90,7 +90,7 @@ impl<C> Envelope<C> {
 }
 
 impl Peers for OtherMembers {
-    async fn call(&self, to: MemberId, call: &Call) -> Result<Reply, String> {
+    async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, String> {
         let own = status(&self.events).await?.snapshot;
         let call = serde_json::to_vec(&Envelope::new(call, to, &own));
         let call = call.map_err(|why| why.to_string())?;
@@ -115,7 +115,7 @@ pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> V
     };
     let reply = match opened {
         Ok(call) => maker.answer(from, call).await,
-        Err(why) => Reply::Refused(why),
+        Err(why) => CallReply::Refused(why),
     };
     // Numbers and texts can always be encoded.
     serde_json::to_vec(&reply).unwrap_or_default()

@@ -2,25 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
-use tokio::time::sleep;
 
 use super::chains::KeyFacts;
 use super::event::Event;
-use crate::privval::Dialect;
+use crate::privval::{Dialect, RawMessage, SignRequest};
 use crate::signing::{Input, RawVerdict, Verdict};
 use crate::types::{ChainId, PublicKey};
-use crate::validator::{RawRequestFor, Sign, SignRequestFor};
+use crate::validator::Sign;
 
-/// How long a request stays open while it cannot be signed. CometBFT drops a signer that is silent
-/// for 5 s, and asks 50 times for each vote: every answer without a signature uses up one of these.
-const KEEP_OPEN: Duration = Duration::from_millis(4400);
-
-/// Pause between two attempts at a request.
-const RETRY_AFTER: Duration = Duration::from_millis(50);
+const STOPPING: &str = "this cosigner is stopping";
 
 /// Hands requests to the engine and waits for the verdict.
 #[derive(Clone)]
@@ -43,40 +36,16 @@ impl Sign for Signer {
         let _ = self.events.send(Event::Input(Input::Misfit { chain: chain.clone(), why }));
     }
 
-    /// Signs a request. One that cannot be signed now stays open, and is answered as soon as it can
-    /// be.
-    async fn sign(&self, request: SignRequestFor) -> Verdict {
-        let SignRequestFor { chain, fields, extension, .. } = request;
-        let received = Instant::now();
-        let stopping = || Verdict::NotNow("this cosigner is stopping".to_owned());
-        loop {
-            let (reply, ended) = oneshot::channel();
-            let (chain, fields, extension) = (chain.clone(), fields.clone(), extension.clone());
-            if self.events.send(Event::Ask { chain, fields, extension, received, reply }).is_err() {
-                return stopping();
-            }
-            let failed = match ended.await {
-                Ok(Ok(verdict)) => return verdict,
-                Ok(Err(failed)) => failed,
-                Err(_) => return stopping(),
-            };
-            if received.elapsed() + RETRY_AFTER >= KEEP_OPEN {
-                let verdict = failed.verdict.clone();
-                // The engine counts this failure. It is gone if this cosigner is stopping.
-                let _ = self.events.send(Event::NotSigned(failed));
-                return verdict;
-            }
-            sleep(RETRY_AFTER).await;
-        }
+    async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
+        let (reply, verdict) = oneshot::channel();
+        // If nobody takes the event, nobody replies either.
+        let _ = self.events.send(Event::Sign(chain, request, reply));
+        verdict.await.unwrap_or_else(|_| Verdict::NotNow(STOPPING.to_owned()))
     }
 
-    async fn sign_raw(&self, request: RawRequestFor) -> RawVerdict {
-        let RawRequestFor { chain, message, .. } = request;
+    async fn sign_raw(&self, chain: ChainId, message: RawMessage) -> RawVerdict {
         let (reply, verdict) = oneshot::channel();
-        let stopping = || RawVerdict::NotNow("this cosigner is stopping".to_owned());
-        if self.events.send(Event::AskRaw { chain, message, reply }).is_err() {
-            return stopping();
-        }
-        verdict.await.unwrap_or_else(|_| stopping())
+        let _ = self.events.send(Event::SignRaw(chain, message, reply));
+        verdict.await.unwrap_or_else(|_| RawVerdict::NotNow(STOPPING.to_owned()))
     }
 }

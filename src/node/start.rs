@@ -58,7 +58,7 @@ use crate::ops::{self, RequestStats, VERSION};
 use crate::peer::{RaftChannels, Setup};
 use crate::protocol::{Hello, Identity, PROTOCOL};
 use crate::raft::{Raft, RaftError, Timing, raft_generation_of};
-use crate::signing::{Engine, EngineOptions, Input, Replica, Start, UnservedKey};
+use crate::signing::{Engine, EngineOptions, Input, KEEP_OPEN, Replica, Start, UnservedKey};
 use crate::store::Store;
 use crate::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::validator::Control;
@@ -517,6 +517,7 @@ impl Place {
             signed_incarnation,
             start,
             tells_all: found.is_never_restored || is_trusted || incarnations.untold,
+            keep_open: KEEP_OPEN,
             raft_generation: raft_generation_of(&state)?.ok_or(RaftError::NoState)?,
             unconfigured_chains: found.unconfigured_chains,
             unserved_keys: unserved_keys(me, &cluster, &stored_shares),
@@ -567,6 +568,7 @@ impl Place {
             signed_incarnation: incarnation,
             start: found.start,
             tells_all: false,
+            keep_open: KEEP_OPEN,
             raft_generation: 1,
             unconfigured_chains: found.unconfigured_chains,
             unserved_keys: Vec::new(),

@@ -4,13 +4,13 @@ use std::time::Instant;
 
 use tracing::{info, warn};
 
-use crate::signing::{RawReply, RawVerdict, Reply, Verdict};
+use crate::signing::{Conclusion, RawReply, RawVerdict, Verdict};
 
 /// Writes the line of one request: its outcome (`signed`, `repeated`, `denied` or `failed`), its
 /// height, round and step, and the time of each phase. It never contains a key, a share, a nonce or
 /// an extension.
-pub fn write_line(reply: &Reply, answered: Instant) {
-    let Reply { verdict, trace, coordinator, deputy, .. } = reply;
+pub fn write_line(reply: &Conclusion, answered: Instant) {
+    let Conclusion { verdict, trace, coordinator, deputy, .. } = reply;
     // Leave the field out unless a deputy coordinated the request.
     let deputy = deputy.then_some(true);
     let total_ms = ms(trace.received, answered);

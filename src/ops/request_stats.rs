@@ -6,7 +6,7 @@ use std::time::{Duration, Instant, SystemTime};
 use super::durations::Durations;
 use super::status::{Counts, LastDenied, LastFailed, LastSigned, RawCounts};
 use crate::history::explain::TOO_LATE_MS;
-use crate::signing::{Cause, RawReply, RawVerdict, Reply, RequestTrace, Verdict};
+use crate::signing::{Cause, Conclusion, RawReply, RawVerdict, RequestTrace, Verdict};
 use crate::types::{ChainId, Hrs, MemberId, Step, UnixMillis};
 
 /// The kinds of request. Each begins at 0, so that its first request shows as a change.
@@ -102,7 +102,7 @@ impl RequestStats {
     /// to have made.
     pub fn count(
         &mut self,
-        reply: &Reply,
+        reply: &Conclusion,
         answered: Instant,
         newest: impl Fn(&ChainId) -> Option<Hrs>,
     ) {

@@ -115,20 +115,43 @@ pub struct Forwarded {
     pub outcome: Outcome,
 }
 
-/// How a request ended.
+/// What a coordinator makes of a request.
+pub type Outcome = Result<Verdict, Declined>;
+
+/// How a validator's request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum Verdict {
     /// `signed`
     Signed(Signed),
-    /// `repeated`: the old signature was sent again.
+    /// `repeated`
     Repeated(Signed),
-    /// `denied` by the double-sign rule.
+    /// `denied`
     Denied(Denial),
-    /// `failed`: no leader, no quorum or no time. The validator may ask again.
-    Failed(String),
-    /// The receiver does not lead. This is the leader that it knows, if any.
+    /// `failed`: the validator should ask again.
+    NotNow(String),
+    /// `failed` for so long that the validator should go on without this signature.
+    GivenUp(String),
+}
+
+impl Verdict {
+    /// The word used in logs and status.
+    #[must_use]
+    pub const fn word(&self) -> &'static str {
+        match self {
+            Self::Signed(_) => "signed",
+            Self::Repeated(_) => "repeated",
+            Self::Denied(_) => "denied",
+            Self::NotNow(_) | Self::GivenUp(_) => "failed",
+        }
+    }
+}
+
+/// Why a member does not coordinate a request. Another one may.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Declined {
+    /// It does not lead. This is the leader that it knows, if any.
     NotLeader(Option<MemberId>),
-    /// `failed` at the receiver only, because it cannot use the whole key. Another member may.
+    /// It cannot use the key.
     KeyUnavailable(String),
 }
 

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use super::id::raft_generation_of;
 use super::leadership::{self, Leadership, RaftStatus};
 use super::log_store::LogStore;
-use super::network::{Caller, MAX_TERM_JUMP, Message, Network, Reply, Request};
+use super::network::{Caller, MAX_TERM_JUMP, Message, Network, RaftReply, Request};
 use super::state_machine::{StateMachine, View};
 use super::types::{Snapshot, TypeConfig};
 use super::validate;
@@ -95,45 +95,47 @@ impl Raft {
     pub async fn handle(&self, from: MemberId, payload: Vec<u8>) -> Vec<u8> {
         let reply = match serde_json::from_slice::<Message>(&payload) {
             Ok(message) => self.answer(from, message).await,
-            Err(error) => Reply::Refused(format!("not a Raft message: {error}")),
+            Err(error) => RaftReply::Refused(format!("not a Raft message: {error}")),
         };
         // A reply of numbers and texts can always be encoded. An empty one would be refused.
         serde_json::to_vec(&reply).unwrap_or_default()
     }
 
-    async fn answer(&self, from: MemberId, Message { to, request }: Message) -> Reply {
+    async fn answer(&self, from: MemberId, Message { to, request }: Message) -> RaftReply {
         if request.sender() != Some(from) {
-            return Reply::Refused(format!(
+            return RaftReply::Refused(format!(
                 "member {from} sent a message in the name of another one"
             ));
         }
         let me = self.shared.id.number();
         if to != me {
-            return Reply::Refused(format!("the message is for Raft id {to:#x}, this is {me:#x}"));
+            return RaftReply::Refused(format!(
+                "the message is for Raft id {to:#x}, this is {me:#x}"
+            ));
         }
         let (asked, term) = (request.term(), self.status().term);
         if asked.saturating_sub(term) > MAX_TERM_JUMP {
-            return Reply::Refused(format!("term {asked} is far above {term}"));
+            return RaftReply::Refused(format!("term {asked} is far above {term}"));
         }
         let core = &self.shared.core;
         let metrics = core.metrics().borrow().clone();
         // Do not check the entries of a former leader: openraft answers it with the current vote.
         let applied = metrics.last_applied.filter(|_| *request.vote() >= metrics.vote);
         if let Some(fault) = validate::fault(&request, applied) {
-            return Reply::Refused(format!("member {from} sends {fault}"));
+            return RaftReply::Refused(format!("member {from} sends {fault}"));
         }
         match request {
-            Request::Append(rpc) => reply(core.append_entries(rpc).await, Reply::Append),
-            Request::Vote(rpc) => reply(core.vote(rpc).await, Reply::Vote),
+            Request::Append(rpc) => reply(core.append_entries(rpc).await, RaftReply::Append),
+            Request::Vote(rpc) => reply(core.vote(rpc).await, RaftReply::Vote),
             Request::Snapshot { vote, meta, contents } => {
                 let snapshot = Snapshot { meta, snapshot: Box::new(contents) };
-                reply(core.install_full_snapshot(vote, snapshot).await, Reply::Snapshot)
+                reply(core.install_full_snapshot(vote, snapshot).await, RaftReply::Snapshot)
             }
             Request::Stand(vote) if vote.is_committed() && vote == metrics.vote => {
-                reply(core.trigger().elect().await, |()| Reply::Stands)
+                reply(core.trigger().elect().await, |()| RaftReply::Stands)
             }
             Request::Stand(vote) => {
-                Reply::Refused(format!("{vote} does not lead here, {} does", metrics.vote))
+                RaftReply::Refused(format!("{vote} does not lead here, {} does", metrics.vote))
             }
         }
     }
@@ -240,9 +242,9 @@ pub(super) fn stopped(error: impl Display) -> RaftError {
     RaftError::Stopped(error.to_string())
 }
 
-fn reply<R, E: Display>(result: Result<R, E>, wrap: impl FnOnce(R) -> Reply) -> Reply {
+fn reply<R, E: Display>(result: Result<R, E>, wrap: impl FnOnce(R) -> RaftReply) -> RaftReply {
     match result {
         Ok(answer) => wrap(answer),
-        Err(error) => Reply::Refused(error.to_string()),
+        Err(error) => RaftReply::Refused(error.to_string()),
     }
 }

@@ -78,7 +78,7 @@ pub(super) const MAX_TERM_JUMP: u64 = 1 << 32;
 
 /// The answer to a request.
 #[derive(Serialize, Deserialize)]
-pub(super) enum Reply {
+pub(super) enum RaftReply {
     Append(AppendEntriesResponse<u64>),
     Vote(VoteResponse<u64>),
     Snapshot(SnapshotResponse<u64>),
@@ -123,7 +123,7 @@ impl Request {
     }
 }
 
-impl Reply {
+impl RaftReply {
     /// The term that the answer would raise our own to.
     fn term(&self) -> u64 {
         match self {
@@ -137,7 +137,9 @@ impl Reply {
 
 /// Sends requests of our own, besides openraft's: receiver, request and deadline.
 pub(super) type Caller = Box<
-    dyn Fn(RaftId, Request, Duration) -> BoxFuture<'static, Result<Reply, CallError>> + Send + Sync,
+    dyn Fn(RaftId, Request, Duration) -> BoxFuture<'static, Result<RaftReply, CallError>>
+        + Send
+        + Sync,
 >;
 
 /// Creates a [`PeerClient`] for each member.
@@ -185,7 +187,7 @@ impl<T: Transport> PeerClient<T> {
         &self,
         request: Request,
         option: &RPCOption,
-        expected: impl FnOnce(Reply) -> Option<R>,
+        expected: impl FnOnce(RaftReply) -> Option<R>,
     ) -> Result<R, CallError> {
         let id = self.to?;
         let to = id.member();
@@ -196,7 +198,7 @@ impl<T: Transport> PeerClient<T> {
             .await
             .map_err(|_| TransportError::Deadline { to, deadline })??;
         match serde_json::from_slice(&answer)? {
-            Reply::Refused(reason) => Err(CallError::Refused { to, reason }),
+            RaftReply::Refused(reason) => Err(CallError::Refused { to, reason }),
             reply if reply.term().saturating_sub(asked) > MAX_TERM_JUMP => {
                 Err(CallError::TermJump { to, term: reply.term(), asked })
             }
@@ -228,7 +230,9 @@ impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
         let ids: Vec<LogId> = rpc.entries.iter().map(|entry| entry.log_id).collect();
         let request = Request::Append(rpc);
         let expected = |reply| match reply {
-            Reply::Append(answer) if validate::is_answer_to(&answer, prev, &ids) => Some(answer),
+            RaftReply::Append(answer) if validate::is_answer_to(&answer, prev, &ids) => {
+                Some(answer)
+            }
             _ => None,
         };
         self.call(request, &option, expected).await.map_err(|error| failed(&error))
@@ -240,7 +244,8 @@ impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
         option: RPCOption,
     ) -> Result<VoteResponse<u64>, RpcError<Never>> {
         let request = Request::Vote(rpc);
-        let expected = |reply| if let Reply::Vote(answer) = reply { Some(answer) } else { None };
+        let expected =
+            |reply| if let RaftReply::Vote(answer) = reply { Some(answer) } else { None };
         self.call(request, &option, expected).await.map_err(|error| failed(&error))
     }
 
@@ -253,7 +258,7 @@ impl<T: Transport> RaftNetwork<TypeConfig> for PeerClient<T> {
     ) -> Result<SnapshotResponse<u64>, StreamingError<TypeConfig, Fatal<u64>>> {
         let request = Request::Snapshot { vote, meta: snapshot.meta, contents: *snapshot.snapshot };
         let expected =
-            |reply| if let Reply::Snapshot(answer) = reply { Some(answer) } else { None };
+            |reply| if let RaftReply::Snapshot(answer) = reply { Some(answer) } else { None };
         tokio::select! {
             closed = cancel => Err(closed.into()),
             answer = self.call(request, &option, expected) => {

@@ -23,13 +23,13 @@ use crate::backend::{Granted, KeyFault};
 use crate::frost::{NonceCommitment, RawCommitment, SigningPackage};
 use crate::privval::{Extension, Fields, RawAllowed, extension_sign_bytes_len};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Failure, LinkId, Misbehaviour, Outcome, RawShareRequest,
-    Report, RequestId, SessionId, ShareRequest,
+    Answer, AnswerBody, Declined, Failure, LinkId, Message, Misbehaviour, Outcome, Report,
+    RequestId, SessionId, Verdict,
 };
 use crate::raft::Settled;
+use crate::signing::engine::Effect;
 use crate::signing::request_trace::RequestTrace;
-use crate::signing::task::Packages;
-use crate::types::{ChainId, Incarnation, KeyId, LineLimit, MemberId, UnixMillis};
+use crate::types::{ChainId, Incarnation, LineLimit, MemberId, UnixMillis};
 use crate::watermark::{Mark, Record};
 use chain_queue::{ChainQueue, NextStep, WrongSignature};
 use cosigner_core::key::ChainKey;
@@ -37,8 +37,11 @@ use cosigner_core::participant::Evidence;
 use cosigner_core::participant::Participant;
 use cosigner_core::verified::Verified;
 use member_table::MemberTable;
-use raw_session::{RawQueue, RawReply};
+use raw_session::RawQueue;
 use signing_session::{SigningRequest, SigningSession};
+
+/// Asks for as many commitments as a member makes at once.
+const NEED_COMMITMENTS: Message = Message::NeedCommitments(8);
 
 /// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -64,28 +67,16 @@ pub(crate) struct Content {
 
 /// An action that the coordinator asks the engine to carry out.
 pub(crate) enum Action {
-    /// Send a share request to a member, perhaps this one.
-    ShareRequest { to: MemberId, request: ShareRequest },
-    /// Ask a member, perhaps this one, for a grant.
-    ApprovalRequest { to: MemberId, request: ApprovalRequest },
+    /// Ask a member, perhaps this one.
+    Send { to: MemberId, message: Message },
+    /// Nothing that the engine has to look at.
+    Effect(Effect),
     /// Use the whole key: a quorum has granted it.
     UseKey { chain: ChainId, content: Content, granted: Granted },
-    /// Send a share request for raw bytes to a member, perhaps this one.
-    RawShareRequest { to: MemberId, request: RawShareRequest },
     /// Use the whole key for raw bytes, after any votes that wait for it.
     SignRaw { chain: ChainId, session: SessionId, allowed: RawAllowed },
-    /// Answer a request for raw bytes.
-    FinishRaw(Box<RawReply>),
-    /// Compute the packages of signing sets without this member, beside the engine.
-    Prepare(Packages),
-    /// Ask a member for more nonce commitments.
-    Need { to: MemberId },
-    /// Ask a member for its watermark.
-    AskWatermark { to: MemberId, chain: ChainId, key: KeyId },
     /// Answer a request.
     Finish { origin: Origin, outcome: Outcome, trace: Box<RequestTrace> },
-    /// Count a signing session that has ended, whoever made the request.
-    Count(Box<RequestTrace>),
     /// Replicate a new signature.
     Settle(Settled),
     /// Record the misbehaviour of a member.
@@ -178,7 +169,10 @@ impl Coordinator {
             let key = queue.key.id;
             for to in queue.key.members.iter().copied().filter(|&member| member != me) {
                 if self.member_table.incarnation(to).is_some() {
-                    self.actions.push(Action::AskWatermark { to, chain: chain.clone(), key });
+                    self.actions.push(Action::Send {
+                        to,
+                        message: Message::AskWatermark { chain: chain.clone(), key },
+                    });
                 }
             }
             self.resume_waiting(chain, present);
@@ -195,7 +189,7 @@ impl Coordinator {
         self.recover_chain_queue(chain, present);
         let Some(queue) = self.chain_queues.get_mut(chain) else {
             let trace = RequestTrace::of(chain, &request.fields, request.received);
-            let outcome = Outcome::Failed(format!("no key for chain {chain}"));
+            let outcome = Ok(Verdict::NotNow(format!("no key for chain {chain}")));
             self.finish(request.origin, outcome, trace);
             return;
         };
@@ -204,11 +198,15 @@ impl Coordinator {
             || request.extension.is_none() && queue.repeat_of(&request.fields).is_some();
         if queue.has_former_shares() && !is_repeat() {
             let trace = RequestTrace::of(chain, &request.fields, request.received);
-            return self.finish(request.origin, Outcome::KeyUnavailable(FORMER.to_owned()), trace);
+            return self.finish(
+                request.origin,
+                Err(Declined::KeyUnavailable(FORMER.to_owned())),
+                trace,
+            );
         }
         if let Some(denial) = present.own.above_ceiling(chain, &request.fields) {
             let trace = RequestTrace::of(chain, &request.fields, request.received);
-            return self.finish(request.origin, Outcome::Denied(denial), trace);
+            return self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
         }
         match queue.sort(request, self.epoch) {
             NextStep::Nothing => {}
@@ -217,7 +215,7 @@ impl Coordinator {
             }
             NextStep::Busy(request) => {
                 let trace = RequestTrace::of(chain, &request.fields, request.received);
-                let outcome = Outcome::Failed("too many requests wait".to_owned());
+                let outcome = Ok(Verdict::NotNow("too many requests wait".to_owned()));
                 self.finish(request.origin, outcome, trace);
             }
             NextStep::Extend(request, settled) => {
@@ -225,7 +223,7 @@ impl Coordinator {
                 // Check this member's own rule first, so that a regression costs no member a nonce.
                 if let Err(denial) = present.own.ruling(chain, &fields, present.wall) {
                     let trace = RequestTrace::of(chain, &request.fields, request.received);
-                    return self.finish(request.origin, Outcome::Denied(denial), trace);
+                    return self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
                 }
                 self.start(chain, fields, Some(settled), request, present);
             }
@@ -236,7 +234,7 @@ impl Coordinator {
     fn sign(&mut self, chain: &ChainId, request: SigningRequest, present: Present<'_>) {
         if let Err(denial) = present.own.ruling(chain, &request.fields, present.wall) {
             let trace = RequestTrace::of(chain, &request.fields, request.received);
-            self.finish(request.origin, Outcome::Denied(denial), trace);
+            self.finish(request.origin, Ok(Verdict::Denied(denial)), trace);
             return;
         }
         let Some(queue) = self.chain_queues.get(chain) else { return };
@@ -257,7 +255,7 @@ impl Coordinator {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return };
         if let Some(why) = unsignable(&queue.key, &fields, request.extension.as_ref()) {
             let trace = RequestTrace::of(chain, &request.fields, request.received);
-            self.finish(request.origin, Outcome::Failed(why), trace);
+            self.finish(request.origin, Ok(Verdict::NotNow(why)), trace);
             return;
         }
         let mut session = SigningSession::new(id, Arc::clone(&queue.key), fields, vote, request);
@@ -437,7 +435,10 @@ impl Coordinator {
             let recovering = queue.recovery.epoch == Some(self.epoch);
             if recovering && !queue.recovery.answered.contains(&member) {
                 let (chain, key) = (chain.clone(), queue.key.id);
-                self.actions.push(Action::AskWatermark { to: member, chain, key });
+                self.actions.push(Action::Send {
+                    to: member,
+                    message: Message::AskWatermark { chain, key },
+                });
             }
         }
         self.retry(present.now);

@@ -23,9 +23,10 @@ use std::time::{Duration, Instant};
 use rand_core::TryCryptoRng;
 use tracing::{error, warn};
 
+use crate::privval::SignRequest;
 use crate::protocol::{
-    ApprovalRequest, Forward, Forwarded, LinkId, Message, Misbehaviour, Outcome, RawShareRequest,
-    Report, ShareRequest, SigningSet,
+    ApprovalRequest, Declined, Forward, Forwarded, LinkId, Message, Misbehaviour, RawShareRequest,
+    Report, ShareRequest, SigningSet, Verdict,
 };
 use crate::signing::coordinator::raw_session::RawSigningRequest;
 use crate::signing::coordinator::signing_session::SigningRequest;
@@ -53,8 +54,7 @@ use nonces::NonceSupply;
 
 pub(crate) use context::Context;
 pub use io::{
-    Cause, ChainSnapshot, Effect, EngineOptions, Input, PeerSnapshot, Replica, Reply, Snapshot,
-    Verdict,
+    Cause, ChainSnapshot, Conclusion, Effect, EngineOptions, Input, PeerSnapshot, Replica, Snapshot,
 };
 
 /// Time between two pings of a member.
@@ -127,7 +127,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let whole = keys.values().filter(|key| key.is_whole()).map(|key| key.chain.clone());
         let has_shares = keys.values().any(|key| !key.is_whole());
         Self {
-            requests: Requests::new(failing),
+            requests: Requests::new(failing, options.keep_open),
             whole_keys: WholeKeys::new(whole),
             recovery,
             nonces: NonceSupply::new(rng, has_shares),
@@ -167,8 +167,9 @@ impl<R: TryCryptoRng> Engine<R> {
         // Each input goes to the part that owns its state.
         match input {
             Input::Ask { ticket, chain, fields, extension } => {
-                self.requests.ask(cx, ticket, chain, fields, extension);
+                self.requests.ask(cx, ticket, chain, SignRequest { fields, extension });
             }
+            Input::Abandoned(ticket) => self.requests.abandon(cx, ticket),
             Input::AskRaw { ticket, chain, message } => {
                 let (received, deadline) = (now, now + REQUEST_TIMEOUT);
                 let (coordinator, present) = cx.coordinating();
@@ -371,16 +372,12 @@ impl<R: TryCryptoRng> Engine<R> {
             return;
         }
         cx.coordinator.heard(peer);
-        let caller = Caller::Link(link);
         match message {
             // The peer coordinates and asks this member to take part.
-            Message::ShareRequest(request) => self.share_request(caller, request),
-            Message::ApprovalRequest(request) => self.approval_request(caller, peer, request),
-            Message::RawShareRequest(request) => self.raw_share_request(caller, request),
-            Message::NeedCommitments(count) => {
-                let count = usize::try_from(count).unwrap_or(usize::MAX);
-                self.nonces.refill(cx, caller, count.min(REFILL));
-            }
+            Message::ShareRequest(_)
+            | Message::ApprovalRequest(_)
+            | Message::RawShareRequest(_)
+            | Message::NeedCommitments(_) => self.asked(Caller::Link(link), peer, message),
 
             // This member coordinates, and the peer answers.
             Message::Answer(answer) => {
@@ -415,6 +412,20 @@ impl<R: TryCryptoRng> Engine<R> {
             Message::Superseded(begun) => self.recovery.superseded(cx, begun),
             Message::Ping(number) => cx.send_on(link, Message::Pong(number)),
             Message::Pong(number) => self.pong(peer, number),
+        }
+    }
+
+    /// Takes what a coordinator, perhaps the own one, asks of the participant.
+    fn asked(&mut self, caller: Caller, from: MemberId, message: Message) {
+        match message {
+            Message::ShareRequest(request) => self.share_request(caller, request),
+            Message::ApprovalRequest(request) => self.approval_request(caller, from, request),
+            Message::RawShareRequest(request) => self.raw_share_request(caller, request),
+            Message::NeedCommitments(count) => {
+                let count = usize::try_from(count).unwrap_or(usize::MAX);
+                self.nonces.refill(&mut self.cx, caller, count.min(REFILL));
+            }
+            _ => {}
         }
     }
 
@@ -476,16 +487,17 @@ impl<R: TryCryptoRng> Engine<R> {
         let refuse = |outcome| Message::Forwarded(Forwarded { id, outcome });
         let coordinates = cx.leader.or(cx.last_leader) == Some(cx.me);
         if !coordinates && !deputy {
-            return cx.send_on(link, refuse(Outcome::NotLeader(cx.leader)));
+            return cx.send_on(link, refuse(Err(Declined::NotLeader(cx.leader))));
         }
         if !cx.keys.contains_key(&chain) {
             let why = format!("this member does not serve chain {chain}");
-            return cx.send_on(link, refuse(Outcome::KeyUnavailable(why)));
+            return cx.send_on(link, refuse(Err(Declined::KeyUnavailable(why))));
         }
         let Some(known) = cx.peers.get_mut(&peer) else { return };
         if known.forwarded >= MOST_FORWARDED {
             cx.fault(peer, Misbehaviour::TooMuch);
-            return cx.send_on(link, refuse(Outcome::Failed("too many requests wait".to_owned())));
+            return cx
+                .send_on(link, refuse(Ok(Verdict::NotNow("too many requests wait".to_owned()))));
         }
         known.forwarded = known.forwarded.saturating_add(1);
         let allowed = Duration::from_millis(u64::from(deadline_ms)).min(REQUEST_TIMEOUT);
@@ -722,41 +734,16 @@ impl<R: TryCryptoRng> Engine<R> {
 
     fn run_action(&mut self, action: Action) {
         let cx = &mut self.cx;
-        // A request to this member itself needs no message.
         match action {
-            Action::ShareRequest { to, request } if to == cx.me => {
-                self.share_request(Caller::Own, request);
-            }
-            Action::ShareRequest { to, request } => cx.send(to, Message::ShareRequest(request)),
-            Action::ApprovalRequest { to, request } if to == cx.me => {
-                self.approval_request(Caller::Own, to, request);
-            }
-            Action::ApprovalRequest { to, request } => {
-                cx.send(to, Message::ApprovalRequest(request));
-            }
-            Action::Prepare(packages) => {
-                cx.effects.push(Effect::Compute(Box::new(Task::packages(packages))));
-            }
+            // A request to this member itself needs no link.
+            Action::Send { to, message } if to == cx.me => self.asked(Caller::Own, to, message),
+            Action::Send { to, message } => cx.send(to, message),
+            Action::Effect(effect) => cx.effects.push(effect),
             Action::UseKey { chain, content, granted } => {
                 self.whole_keys.sign(cx, chain, content, granted);
             }
-            Action::RawShareRequest { to, request } if to == cx.me => {
-                self.raw_share_request(Caller::Own, request);
-            }
-            Action::RawShareRequest { to, request } => {
-                cx.send(to, Message::RawShareRequest(request));
-            }
             Action::SignRaw { chain, session, allowed } => {
                 self.whole_keys.sign_raw(cx, chain, session, allowed);
-            }
-            Action::FinishRaw(reply) => cx.effects.push(Effect::RawReply(*reply)),
-            Action::Need { to } if to == cx.me => self.nonces.refill(cx, Caller::Own, REFILL),
-            Action::Need { to } => {
-                let count = u32::try_from(REFILL).unwrap_or(1);
-                cx.send(to, Message::NeedCommitments(count));
-            }
-            Action::AskWatermark { to, chain, key } => {
-                cx.send(to, Message::AskWatermark { chain, key });
             }
             Action::Settle(settled) => {
                 if cx.leader != Some(cx.me) {
@@ -765,7 +752,6 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.cx.effects.push(Effect::Replicate(settled));
             }
             Action::Blame { member, kind } => cx.fault(member, kind),
-            Action::Count(trace) => cx.effects.push(Effect::Count(trace)),
             Action::Finish { origin: Origin::Validator(ticket), outcome, trace } => {
                 let me = cx.me;
                 self.requests.conclude(cx, ticket, outcome, *trace, me);
@@ -843,6 +829,11 @@ impl<R: TryCryptoRng> Engine<R> {
     #[must_use]
     pub const fn has_failed_to_start(&self) -> bool {
         self.recovery.has_failed_to_start()
+    }
+
+    #[cfg(test)]
+    pub(crate) const fn keep_open(&mut self, limit: Duration) {
+        self.requests.keep_open = limit;
     }
 
     /// Receipts for raw bytes that wait for a key.

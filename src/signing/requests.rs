@@ -1,5 +1,5 @@
 //! Requests of this node's validators. They are sent to the present coordinator, sent elsewhere if
-//! that fails, and answered.
+//! that fails, tried again while the validator waits, and answered.
 
 mod coordinator_health;
 pub(crate) mod failure_timer;
@@ -9,11 +9,13 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::privval::{Extension, Fields};
-use crate::protocol::{Forward, Forwarded, Message, Misbehaviour, Outcome, RequestId};
+use crate::privval::{Extension, Fields, SignRequest};
+use crate::protocol::{
+    Declined, Forward, Forwarded, Message, Misbehaviour, Outcome, RequestId, Verdict,
+};
 use crate::signing::coordinator::signing_session::{SigningRequest, allowance};
 use crate::signing::coordinator::{Origin, REQUEST_TIMEOUT, unsignable};
-use crate::signing::engine::{Cause, Context, Effect, Reply, Verdict};
+use crate::signing::engine::{Cause, Conclusion, Context, Effect};
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Check, Task};
 use crate::types::{ChainId, Hrs, MemberId, Step};
@@ -35,12 +37,22 @@ const FORWARD_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest timeout for a whole key, whose backend may be far away.
 const KEY_FORWARD_TIMEOUT: Duration = Duration::from_millis(400);
 
+/// How long a node keeps a request open while it cannot be signed. CometBFT drops a signer that is silent
+/// for 5 s, and asks 50 times for each vote: every answer without a signature uses up one of these.
+pub const KEEP_OPEN: Duration = Duration::from_millis(4400);
+
+/// Pause between two attempts at a request.
+const RETRY_AFTER: Duration = Duration::from_millis(50);
+
 /// A member that has not answered a ping for this long is away, not dishonest.
 const PING_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// All open requests of the validators of this node.
 pub(crate) struct Requests {
     pending: BTreeMap<u64, Pending>,
+    /// Requests between two attempts, with the time of the next one.
+    paused: BTreeMap<u64, (Instant, Pending)>,
+    pub(crate) keep_open: Duration,
     /// Every forwarding of a request, until the request ends.
     forwards: HashMap<RequestId, Sent>,
     next_id: u64,
@@ -50,13 +62,15 @@ pub(crate) struct Requests {
     failure_timers: HashMap<ChainId, FailureTimer>,
 }
 
-/// A validator's request on this node.
+/// One attempt at a validator's request on this node.
 struct Pending {
     chain: ChainId,
     fields: Fields,
     extension: Option<Extension>,
     received: Instant,
     deadline: Instant,
+    /// No attempt begins after this.
+    open_until: Instant,
     /// Set if the chain was given up on: the validator is answered at this time. A later signature
     /// only ends the failure.
     answer_by: Option<Instant>,
@@ -90,9 +104,9 @@ struct Sent {
 }
 
 impl Requests {
-    pub(crate) fn new(failure_timers: HashMap<ChainId, FailureTimer>) -> Self {
-        let (pending, forwards, health) = (BTreeMap::new(), HashMap::new(), BTreeMap::new());
-        Self { pending, forwards, next_id: 0, health, failure_timers }
+    pub(crate) fn new(failure_timers: HashMap<ChainId, FailureTimer>, keep_open: Duration) -> Self {
+        let (pending, paused, forwards, health) = Default::default();
+        Self { pending, paused, keep_open, forwards, next_id: 0, health, failure_timers }
     }
 
     /// Takes a request of a validator.
@@ -101,8 +115,26 @@ impl Requests {
         cx: &mut Context,
         ticket: u64,
         chain: ChainId,
-        fields: Fields,
-        extension: Option<Extension>,
+        request: SignRequest,
+    ) {
+        self.attempt(cx, ticket, chain, request, cx.now + self.keep_open);
+    }
+
+    /// Its validator does not wait any more: a request gets no attempt after the present or next one.
+    pub(crate) fn abandon(&mut self, cx: &Context, ticket: u64) {
+        let paused = self.paused.get_mut(&ticket).map(|(_, pending)| pending);
+        if let Some(pending) = self.pending.get_mut(&ticket).or(paused) {
+            pending.open_until = cx.now;
+        }
+    }
+
+    fn attempt(
+        &mut self,
+        cx: &mut Context,
+        ticket: u64,
+        chain: ChainId,
+        SignRequest { fields, extension }: SignRequest,
+        open_until: Instant,
     ) {
         let allowed = self
             .failure_timers
@@ -115,6 +147,7 @@ impl Requests {
             extension,
             received: cx.now,
             deadline: cx.now + REQUEST_TIMEOUT,
+            open_until,
             answer_by,
             answered: false,
             tried: BTreeSet::new(),
@@ -257,7 +290,7 @@ impl Requests {
         let why = pending.failed_with.take();
         let why = why.unwrap_or_else(|| "no member can be reached".to_owned());
         let trace = pending.trace();
-        self.conclude(cx, ticket, Outcome::Failed(why), trace, cx.me);
+        self.conclude(cx, ticket, Ok(Verdict::NotNow(why)), trace, cx.me);
     }
 
     // ---- answers of coordinators ----------------------------------------------------------------
@@ -276,7 +309,7 @@ impl Requests {
             return cx.fault(peer, Misbehaviour::UnaskedAnswer);
         }
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
-        let (Outcome::Signed(signed) | Outcome::Repeated(signed)) = &forwarded.outcome else {
+        let Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) = &forwarded.outcome else {
             return self.checked(cx, peer, forwarded, None);
         };
         let Some(key) = cx.keys.get(&pending.chain) else { return };
@@ -311,15 +344,15 @@ impl Requests {
         let Some(pending) = self.pending.get_mut(&ticket).filter(|_| to == peer) else { return };
         pending.checking.remove(&peer);
         let is_late = pending.forwarded.is_none_or(|sent| sent.id != id);
-        let has_signature = matches!(outcome, Outcome::Signed(_) | Outcome::Repeated(_));
+        let has_signature = matches!(outcome, Ok(Verdict::Signed(_) | Verdict::Repeated(_)));
         // This member was given up on and another one is trying, so only a signature still helps.
         if is_late && !has_signature {
             return;
         }
         // Record how the coordinator did, and ask another member unless the outcome is final.
         match &outcome {
-            Outcome::NotLeader(_) => return self.try_elsewhere(cx, ticket, peer),
-            Outcome::KeyUnavailable(why) => {
+            Err(Declined::NotLeader(_)) => return self.try_elsewhere(cx, ticket, peer),
+            Err(Declined::KeyUnavailable(why)) => {
                 pending.failed_with.get_or_insert_with(|| format!("member {peer}: {why}"));
                 // For a split key, this means that the member does not serve the chain.
                 let chain = pending.chain.clone();
@@ -330,7 +363,7 @@ impl Requests {
                 }
                 return self.try_elsewhere(cx, ticket, peer);
             }
-            Outcome::Signed(_) | Outcome::Repeated(_) => {
+            Ok(Verdict::Signed(_) | Verdict::Repeated(_)) => {
                 let (chain, step) = (pending.chain.clone(), pending.fields.hrs().step);
                 let Some(verified) = genuine else {
                     cx.fault(peer, Misbehaviour::WrongSignature);
@@ -344,12 +377,12 @@ impl Requests {
                 cx.coordinator.learn(&chain, verified);
                 self.record_success(cx, peer, chain, step, at);
             }
-            Outcome::Denied(denial) => {
+            Ok(Verdict::Denied(denial)) => {
                 if self.needs_second_opinion(cx, ticket, peer, denial) {
                     return self.try_elsewhere(cx, ticket, peer);
                 }
             }
-            Outcome::Failed(why) => {
+            Ok(Verdict::NotNow(why) | Verdict::GivenUp(why)) => {
                 pending.failed_with.get_or_insert_with(|| format!("member {peer}: {why}"));
                 let (chain, hrs) = (pending.chain.clone(), pending.fields.hrs());
                 let has_time = pending.deadline >= cx.now + SHORTEST_FORWARD_TIMEOUT;
@@ -411,22 +444,16 @@ impl Requests {
         // If the request can never be signed, tell the node not to ask again: it does nothing else
         // while it asks.
         let is_unsignable = self.is_unsignable(cx, ticket);
-        let failed = |why| match is_unsignable {
-            true => Verdict::GivenUp(why),
-            false => Verdict::NotNow(why),
-        };
-        // A coordinator that cannot use the key does not end the request: another member may.
         let verdict = match outcome {
-            Outcome::Signed(signed) => Verdict::Signed(signed),
-            Outcome::Repeated(signed) => Verdict::Repeated(signed),
-            Outcome::Denied(denial) => Verdict::Denied(denial),
-            Outcome::NotLeader(_) => failed("no leader".to_owned()),
-            Outcome::Failed(why) => failed(why),
-            Outcome::KeyUnavailable(why) => return self.unavailable_here(cx, ticket, why),
+            Ok(verdict) => verdict,
+            Err(Declined::NotLeader(_)) => Verdict::NotNow("no leader".to_owned()),
+            // That does not end the request: another member may be able to use the key.
+            Err(Declined::KeyUnavailable(why)) => return self.unavailable_here(cx, ticket, why),
         };
         let Some(pending) = self.pending.remove(&ticket) else { return };
         self.forwards.retain(|_, sent| sent.ticket != ticket);
         let verdict = match (verdict, &pending.denied) {
+            (Verdict::NotNow(why), _) if is_unsignable => Verdict::GivenUp(why),
             // No other member has contradicted the denial.
             (Verdict::NotNow(_), Some((_, denial))) => Verdict::Denied(denial.clone()),
             (signed @ (Verdict::Signed(_) | Verdict::Repeated(_)), Some((denier, _))) => {
@@ -459,7 +486,12 @@ impl Requests {
             }
             (other, None) => other,
         };
-        if !pending.answered {
+        if pending.answered {
+            return;
+        }
+        if matches!(verdict, Verdict::NotNow(_)) && cx.now + RETRY_AFTER < pending.open_until {
+            self.paused.insert(ticket, (cx.now + RETRY_AFTER, pending));
+        } else {
             let settings = is_unsignable.then_some(Cause::Settings);
             reply(cx, ticket, verdict, trace, coordinator, settings);
         }
@@ -477,14 +509,18 @@ impl Requests {
             let answer = pending.answer_by.filter(|_| !pending.answered);
             retry.into_iter().chain(answer).fold(pending.deadline, Instant::min)
         });
-        due.min()
+        due.chain(self.paused.values().map(|(at, _)| *at)).min()
     }
 
-    /// Ends requests whose deadline has passed, and sends those elsewhere that their coordinator
-    /// has not answered in time.
+    /// Ends requests whose deadline has passed, sends those elsewhere that their coordinator
+    /// has not answered in time, and begins further attempts.
     pub(crate) fn timer(&mut self, cx: &mut Context) {
         for ticket in self.pending.keys().copied().collect::<Vec<_>>() {
             self.check(cx, ticket);
+        }
+        let due: Vec<_> = self.paused.extract_if(.., |_, (at, _)| *at <= cx.now).collect();
+        for (ticket, (_, Pending { chain, fields, extension, open_until, .. })) in due {
+            self.attempt(cx, ticket, chain, SignRequest { fields, extension }, open_until);
         }
     }
 
@@ -498,7 +534,7 @@ impl Requests {
             let why = pending.failed_with.clone();
             self.record_late(cx, to, chain, hrs);
             let why = why.unwrap_or_else(|| format!("member {to} gave no answer in time"));
-            self.conclude(cx, ticket, Outcome::Failed(why), trace, to);
+            self.conclude(cx, ticket, Ok(Verdict::NotNow(why)), trace, to);
         } else if let Some(sent) = pending.forwarded
             && sent.retry_at <= cx.now
         {
@@ -571,7 +607,9 @@ impl Requests {
         if self.forwards.contains_key(&answer.id) {
             return;
         }
-        let (Outcome::Signed(signed) | Outcome::Repeated(signed)) = &answer.outcome else { return };
+        let Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) = &answer.outcome else {
+            return;
+        };
         let Outstanding { sent, chain, fields } = outstanding;
         let signed_fields = fields.with_timestamp(signed.timestamp);
         let key = cx.keys.get(&chain);
@@ -597,7 +635,7 @@ fn reply(
         None if is_answered => Cause::Late,
         None => cx.cause_of_failure(&trace.chain),
     };
-    let reply = Reply { ticket, verdict, trace, coordinator, deputy, cause };
+    let reply = Conclusion { ticket, verdict, trace, coordinator, deputy, cause };
     cx.effects.push(Effect::Reply(reply));
 }
 

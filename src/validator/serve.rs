@@ -12,7 +12,7 @@ use super::connection_log::ConnectionLog;
 use super::control::Commands;
 use super::loss::{Loss, SILENCE, WRITE};
 use super::rate_limiter::RateLimiter;
-use super::{Address, RawRequestFor, Sign, SignRequestFor};
+use super::{Address, Sign};
 use crate::privval::noise::PeerId;
 use crate::privval::{
     Dialect, Echo, Extension, FramingError, MAX_REQUEST_BYTES, MessageReader, RawMessage,
@@ -152,13 +152,8 @@ impl<S: Sign> Responder<S> {
             }
             Ok(Request::Sign { request, echo, .. }) => {
                 self.check_extension(&dialect, request.extension.as_ref());
-                let request = SignRequestFor {
-                    chain: self.chain.clone(),
-                    fields: request.fields,
-                    extension: request.extension,
-                    validator: self.address.clone(),
-                };
-                let verdict = timeout(ANSWER_TIMEOUT, self.signer.sign(request)).await;
+                let verdict =
+                    timeout(ANSWER_TIMEOUT, self.signer.sign(self.chain.clone(), request)).await;
                 if matches!(verdict, Ok(Verdict::Repeated(_))) {
                     self.rate_limiter.repeated().await;
                 }
@@ -208,9 +203,8 @@ impl<S: Sign> Responder<S> {
 
     /// Answers a request for raw bytes, and logs a refusal once.
     async fn answer_raw(&mut self, message: RawMessage) -> Reply {
-        let (chain, validator) = (self.chain.clone(), self.address.clone());
-        let request = RawRequestFor { chain, message, validator };
-        let verdict = timeout(ANSWER_TIMEOUT, self.signer.sign_raw(request)).await;
+        let verdict =
+            timeout(ANSWER_TIMEOUT, self.signer.sign_raw(self.chain.clone(), message)).await;
         let kind = ReplyKind::Bytes;
         match verdict.unwrap_or_else(|late| RawVerdict::NotNow(late.to_string())) {
             RawVerdict::Signed(signature) => Reply::SignedBytes(signature),
@@ -312,7 +306,7 @@ mod tests {
             Some(PublicKey::ed25519([7; 32]))
         }
 
-        async fn sign(&self, _: SignRequestFor) -> Verdict {
+        async fn sign(&self, _: ChainId, _: crate::privval::SignRequest) -> Verdict {
             std::future::pending().await
         }
     }

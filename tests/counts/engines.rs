@@ -214,6 +214,7 @@ impl Node {
             .unwrap(),
             start: crate::support::starts::proven(),
             tells_all: false,
+            keep_open: cosigner::signing::KEEP_OPEN,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),
             unserved_keys: Vec::new(),

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use cosigner::frost::{HedgeSecret, RawCommitment, RawShare, commit};
 use cosigner::privval::Fields;
 use cosigner::protocol::{
-    Answer, AnswerBody, Failure, Forward, Forwarded, KnownWatermark, Message, Outcome, Part,
+    Answer, AnswerBody, Declined, Failure, Forward, Forwarded, KnownWatermark, Message, Part,
     RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed,
-    SignedIncarnation, Signer, SigningSet, Standing,
+    SignedIncarnation, Signer, SigningSet, Standing, Verdict,
 };
 use cosigner::types::{Algorithm, Height, Incarnation, MemberId, Round, Signature, Timestamp};
 use cosigner::watermark::{Denial, Mark};
@@ -208,15 +208,15 @@ impl World {
 
     fn spoil_end(&mut self, forwarded: Forwarded) -> Forwarded {
         let outcome = match forwarded.outcome {
-            Outcome::Signed(signed) | Outcome::Repeated(signed) => {
+            Ok(Verdict::Signed(signed) | Verdict::Repeated(signed)) => {
                 let signed = match self.rng.below(3) {
                     0 => Signed { signature: self.no_signature(), ..signed },
                     1 => Signed { timestamp: Timestamp::new(1, 1).unwrap(), ..signed },
                     _ => Signed { extension_signature: None, ..signed },
                 };
-                Outcome::Signed(signed)
+                Ok(Verdict::Signed(signed))
             }
-            Outcome::Failed(_) => Outcome::NotLeader(None),
+            Ok(Verdict::NotNow(_)) => Err(Declined::NotLeader(None)),
             other => other,
         };
         Forwarded { outcome, ..forwarded }
@@ -283,7 +283,7 @@ impl World {
                     extension_signature: None,
                 };
                 let id = RequestId(self.rng.below(20));
-                let forwarded = Forwarded { id, outcome: Outcome::Signed(signed) };
+                let forwarded = Forwarded { id, outcome: Ok(Verdict::Signed(signed)) };
                 self.say_to_some(me, &links, &Message::Forwarded(forwarded));
             }
             _ => self.forward_two(me, &links),

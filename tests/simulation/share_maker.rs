@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use cosigner::custody::{Bytes, Call, Generation, Local, Member, Peers, Reply, Vault};
+use cosigner::custody::{Bytes, Call, CallReply, Generation, Local, Member, Peers, Vault};
 use cosigner::frost::SigningShare;
 use cosigner::signing::{Input, Snapshot};
 use cosigner::types::{ChainId, ClusterKey, Hrs, MemberId, UnixMillis};
@@ -40,13 +40,13 @@ pub fn share_maker(me: MemberId, pid: Pid, serves: bool, outside: &Outside) -> A
 }
 
 impl Peers for OtherMembers {
-    async fn call(&self, to: MemberId, call: &Call) -> Result<Reply, String> {
+    async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, String> {
         let (pid, call) = (self.pid, call.clone());
         self.outside.ask(move |world, promise| world.call(pid, to, call, promise)).await
     }
 }
 
-type Answered = Promise<Result<Reply, String>>;
+type Answered = Promise<Result<CallReply, String>>;
 
 impl World {
     fn call(&mut self, pid: Pid, to: MemberId, call: Call, promise: Answered) {
@@ -85,7 +85,7 @@ impl World {
         let (maker, outside) = (Arc::clone(&process.maker), self.tasks.outside.clone());
         self.spawn(pid, async move {
             let reply = match is_superseded {
-                true => Reply::Refused("another process has begun since".to_owned()),
+                true => CallReply::Refused("another process has begun since".to_owned()),
                 false => maker.answer(from, call).await,
             };
             let send = move |world: &mut World| {

@@ -11,8 +11,8 @@ use cosigner::frost::HedgeSecret;
 use cosigner::protocol::SignedIncarnation;
 use cosigner::raft::Settled;
 use cosigner::signing::{
-    ChainKey, DiskAtStart, Engine, EngineOptions, Holders, Input, Start, Starting, StateCurrent,
-    UnconfiguredChain,
+    ChainKey, DiskAtStart, Engine, EngineOptions, Holders, Input, KEEP_OPEN, Start, Starting,
+    StateCurrent, UnconfiguredChain,
 };
 use cosigner::types::{MemberId, UnixMillis};
 use cosigner::watermark::{
@@ -108,6 +108,7 @@ impl Beginning<'_> {
             signed_incarnation,
             start,
             tells_all: self.home.incarnations.untold,
+            keep_open: KEEP_OPEN,
             raft_generation: 1,
             unconfigured_chains,
             unserved_keys: self.home.keys.unserved().filter(|_| !serves).into_iter().collect(),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use cosigner::privval::{BlockId, Extension, Fields, Proposal, RawMessage, Vote, VoteKind};
-use cosigner::signing::{Input, RawReply, RawVerdict, Reply, Verdict};
+use cosigner::signing::{Conclusion, Input, RawReply, RawVerdict, Verdict};
 use cosigner::types::{Height, MemberId, Round, Timestamp};
 
 use super::keys::chain;
@@ -256,7 +256,7 @@ impl World {
         self.input(pid, Input::AskRaw { ticket, chain, message });
     }
 
-    pub fn reply(&mut self, pid: Pid, reply: &Reply) {
+    pub fn reply(&mut self, pid: Pid, reply: &Conclusion) {
         let Some(request) = self.validators.requests.remove(&reply.ticket) else {
             return self.broke("each request is answered once", None);
         };

@@ -6,7 +6,7 @@ use super::lead::{FINISHING, Members, Say};
 use super::{Member, Peers, Vault, lock, unexpected};
 use crate::custody::adopt::split_elsewhere;
 use crate::custody::holders::Holders;
-use crate::custody::{Adoption, Call, CustodyError, Proposal, PublicShard, Reply, Shard};
+use crate::custody::{Adoption, Call, CallReply, CustodyError, Proposal, PublicShard, Shard};
 use crate::frost::SigningShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 
@@ -90,12 +90,12 @@ impl<P: Peers, V: Vault> Member<P, V> {
     ) -> Result<(BTreeMap<u16, PublicShard>, Vec<(MemberId, String)>), CustodyError> {
         let call = Call::Shard { chain: chain.to_string() };
         let mut replies = self.ask_others(members.iter().copied(), &call).await;
-        replies.push((self.me, Ok(Reply::Shard(self.public_shard(chain.as_str())?))));
+        replies.push((self.me, Ok(CallReply::Shard(self.public_shard(chain.as_str())?))));
         let (mut shards, mut missing) = (BTreeMap::new(), Vec::new());
         for (member, reply) in replies {
             match reply {
-                Ok(Reply::Shard(Some(shard))) => drop(shards.insert(member.get(), shard)),
-                Ok(Reply::Shard(None)) => missing.push((member, "has no shard yet".to_owned())),
+                Ok(CallReply::Shard(Some(shard))) => drop(shards.insert(member.get(), shard)),
+                Ok(CallReply::Shard(None)) => missing.push((member, "has no shard yet".to_owned())),
                 Ok(reply) => missing.push((member, unexpected(reply))),
                 Err(why) => missing.push((member, why)),
             }

@@ -9,7 +9,9 @@ use super::{
     Local, MOST_BEHIND, Member, Peers, RUN_BYTES, Vault, answers_of_all, list, unexpected,
 };
 use crate::custody::holders::{Holders, Wish};
-use crate::custody::{Bytes, Call, CustodyError, Generation, Holding, Proposal, Reply, SplitKey};
+use crate::custody::{
+    Bytes, Call, CallReply, CustodyError, Generation, Holding, Proposal, SplitKey,
+};
 use crate::frost::dkg::DkgError;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold, members_and_verb};
 
@@ -169,7 +171,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         // Everybody deals, and gets the dealings of all.
         let (mut dealings, mut dealers) = (BTreeMap::new(), Vec::new());
         for (member, reply) in self.ask_all(&holders, Call::Deal(proposal)).await? {
-            if let Reply::Dealt(Some(dealing)) = reply {
+            if let CallReply::Dealt(Some(dealing)) = reply {
                 dealings.insert(member.get(), dealing);
                 dealers.push(member);
             }
@@ -181,7 +183,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         // Each fetches its parts from the dealers, checks them and stores its share.
         let stored = self.ask_all(&holders, Call::Store { run }).await?;
         match all_alike(stored.into_values())? {
-            Reply::Stored(generation) => {
+            CallReply::Stored(generation) => {
                 let have = members_and_verb(&holders, "has", "have");
                 say(format!("{have} checked and stored new shares"));
                 Ok(generation)
@@ -233,16 +235,16 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let Some(teller) = teller.filter(|_| !new.is_empty()) else { return };
         let chain = key.chain.to_string();
         let told = self.ask(teller, Call::TellSettings { chain: chain.clone() }).await;
-        let Ok(Reply::Settings(lines)) = told else { return };
+        let Ok(CallReply::Settings(lines)) = told else { return };
         for (&member, _) in new.into_iter().filter(|_| !lines.is_empty()) {
             let call = Call::Settings { chain: chain.clone(), lines: lines.clone() };
-            if let Ok(Reply::Refused(why)) | Err(why) = self.ask(member, call).await {
+            if let Ok(CallReply::Refused(why)) | Err(why) = self.ask(member, call).await {
                 say(format!("member {member} has the default settings of the chain: {why}"));
             }
         }
     }
 
-    async fn ask(&self, member: MemberId, call: Call) -> Result<Reply, String> {
+    async fn ask(&self, member: MemberId, call: Call) -> Result<CallReply, String> {
         if member == self.me {
             Ok(self.answer(member, call).await)
         } else {
@@ -262,7 +264,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let (mut holdings, mut missing) = (BTreeMap::new(), Vec::new());
         for (member, reply) in self.ask_others(members, &call).await {
             match reply {
-                Ok(Reply::Holds(holding)) => drop(holdings.insert(member, holding)),
+                Ok(CallReply::Holds(holding)) => drop(holdings.insert(member, holding)),
                 _ if away.contains(&member) => {}
                 Ok(reply) => missing.push((member, unexpected(reply))),
                 Err(why) => missing.push((member, why)),
@@ -291,7 +293,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         &self,
         members: impl IntoIterator<Item = &'m MemberId>,
         call: Call,
-    ) -> Result<BTreeMap<MemberId, Reply>, CustodyError> {
+    ) -> Result<BTreeMap<MemberId, CallReply>, CustodyError> {
         let members = members.into_iter().copied();
         let (own, mut replies) = futures_util::future::join(
             self.answer(self.me, call.clone()),
@@ -300,15 +302,15 @@ impl<P: Peers, V: Vault> Member<P, V> {
         .await;
         replies.push((self.me, Ok(own)));
         answers_of_all(replies, |reply| match reply {
-            Reply::Refused(_) => Err(reply),
+            CallReply::Refused(_) => Err(reply),
             done => Ok(done),
         })
     }
 }
 
-fn say_what_is_left(replies: BTreeMap<MemberId, Reply>, say: Say<'_>) {
+fn say_what_is_left(replies: BTreeMap<MemberId, CallReply>, say: Say<'_>) {
     for (member, reply) in replies {
-        if let Reply::DoneBut(what) = reply {
+        if let CallReply::DoneBut(what) = reply {
             say(format!("member {member}: {what}"));
         }
     }
@@ -386,7 +388,7 @@ fn dealers(
 }
 
 /// All members must have come to the same.
-fn all_alike(replies: impl Iterator<Item = Reply>) -> Result<Reply, CustodyError> {
+fn all_alike(replies: impl Iterator<Item = CallReply>) -> Result<CallReply, CustodyError> {
     let mut replies = replies;
     let first = replies.next().ok_or(CustodyError::DifferentDealings)?;
     if replies.all(|reply| reply == first) {

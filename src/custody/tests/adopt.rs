@@ -115,7 +115,7 @@ async fn a_member_deals_its_shard_only_as_it_has_described_it() {
     import(&three, 3, shard(&dealt, 3, 3, 2, at(9))).await.unwrap();
     for (world, of) in [(&world, 1), (&world, 2), (&three, 3)] {
         let call = Call::Shard { chain: chain().to_string() };
-        let Reply::Shard(Some(shard)) = world.process(id(of)).answer(id(1), call).await else {
+        let CallReply::Shard(Some(shard)) = world.process(id(of)).answer(id(1), call).await else {
             panic!()
         };
         shards.insert(of, shard);
@@ -132,7 +132,7 @@ async fn a_member_deals_its_shard_only_as_it_has_described_it() {
     };
     let one = world.process(id(1));
     let deal = |shards| one.answer(id(2), Call::Deal(proposal(shards)));
-    assert!(matches!(deal(shards.clone()).await, Reply::Dealt(Some(_))));
+    assert!(matches!(deal(shards.clone()).await, CallReply::Dealt(Some(_))));
     import(&world, 1, shard(&dealt, 1, 1, 2, at(10))).await.unwrap();
     is_refused(deal(shards).await, "import its shard again");
 }

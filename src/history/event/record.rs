@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::{Answered, Coordinated, Event, LONGEST_TEXT, MemberAnswer, What, Written};
-use crate::signing::{Reply, RequestTrace, Verdict};
+use crate::signing::{Conclusion, RequestTrace, Verdict};
 use crate::types::{Hrs, UnixMillis, printable};
 
 /// The same moment on both clocks. Durations come from the monotonic one, times of day from the other.
@@ -35,7 +35,7 @@ impl Event {
 
     /// The answer to a validator of this node, given at `answered`.
     #[must_use]
-    pub fn of_reply(reply: &Reply, answered: Instant, now: Now) -> Self {
+    pub fn of_reply(reply: &Conclusion, answered: Instant, now: Now) -> Self {
         let trace = &reply.trace;
         let (outcome, reason, why) = match &reply.verdict {
             Verdict::Signed(_) | Verdict::Repeated(_) => (reply.verdict.word(), "", String::new()),

@@ -141,14 +141,14 @@ fn labels_are_escaped() {
 
 #[test]
 fn what_is_answered_is_counted_by_kind_result_and_reason() {
-    use crate::signing::{Reply, RequestTrace, Verdict};
+    use crate::signing::{Conclusion, RequestTrace, Verdict};
     use crate::types::{Height, Hrs, MemberId, Round, Step};
 
     let chain = ChainId::new("c").unwrap();
     let mut request_stats = RequestStats::new([&chain], &["height_jump"]);
     let received = Instant::now();
     let id = |number| MemberId::new(number).unwrap();
-    let reply = |verdict, sets| Reply {
+    let reply = |verdict, sets| Conclusion {
         ticket: 0,
         verdict,
         trace: RequestTrace {

@@ -14,9 +14,9 @@ use super::{
 };
 use crate::frost::{RawCommitment, RawShare};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Certificates, Forward, Forwarded, Grant, Hello, Message,
-    Outcome, Part, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
-    SigningSet,
+    Answer, AnswerBody, ApprovalRequest, Certificates, Declined, Forward, Forwarded, Grant, Hello,
+    Message, Part, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
+    SigningSet, Verdict,
 };
 use crate::types::{ChainId, KeyId, MemberId, SetupHash, UnixMillis};
 
@@ -206,15 +206,15 @@ fn forward(forward: pb::Forward) -> Result<Forward, WireError> {
 fn forwarded(forwarded: pb::Forwarded) -> Result<Forwarded, WireError> {
     use pb::forwarded::Outcome as Wire;
     let outcome = match forwarded.outcome.ok_or(WireError::Missing("outcome"))? {
-        Wire::Signed(message) => Outcome::Signed(signed(message)?),
-        Wire::RepeatedSignature(message) => Outcome::Repeated(signed(message)?),
-        Wire::Denied(denial) => Outcome::Denied(decode_denial(denial)?),
-        Wire::Failed(reason) => Outcome::Failed(text("reason", MAX_REASON_BYTES, reason)?),
+        Wire::Signed(message) => Ok(Verdict::Signed(signed(message)?)),
+        Wire::RepeatedSignature(message) => Ok(Verdict::Repeated(signed(message)?)),
+        Wire::Denied(denial) => Ok(Verdict::Denied(decode_denial(denial)?)),
+        Wire::Failed(reason) => Ok(Verdict::NotNow(text("reason", MAX_REASON_BYTES, reason)?)),
         Wire::NotLeader(message) => {
-            Outcome::NotLeader(message.leader.map(|id| MemberId::new(id.into())).transpose()?)
+            Err(Declined::NotLeader(message.leader.map(|id| MemberId::new(id.into())).transpose()?))
         }
         Wire::KeyUnavailable(reason) => {
-            Outcome::KeyUnavailable(text("reason", MAX_REASON_BYTES, reason)?)
+            Err(Declined::KeyUnavailable(text("reason", MAX_REASON_BYTES, reason)?))
         }
     };
     Ok(Forwarded { id: RequestId(forwarded.id), outcome })

@@ -13,8 +13,8 @@ use super::{
 };
 use crate::frost::RawCommitment;
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Forward, Forwarded, Hello, Message, Outcome, Part, Report,
-    SetShare, ShareRequest, Signed, SigningSet,
+    Answer, AnswerBody, ApprovalRequest, Declined, Forward, Forwarded, Hello, Message, Part,
+    Report, SetShare, ShareRequest, Signed, SigningSet, Verdict,
 };
 
 use crate::types::printable;
@@ -184,14 +184,18 @@ fn forward(forward: Forward) -> Result<pb::Forward, WireError> {
 fn forwarded(forwarded: Forwarded) -> Result<pb::Forwarded, WireError> {
     use pb::forwarded::Outcome as Wire;
     let outcome = match forwarded.outcome {
-        Outcome::Signed(message) => Wire::Signed(signed(&message)?),
-        Outcome::Repeated(message) => Wire::RepeatedSignature(signed(&message)?),
-        Outcome::Denied(denial) => Wire::Denied(encode_denial(denial)),
-        Outcome::Failed(reason) => Wire::Failed(printable(&reason, MAX_REASON_BYTES)),
-        Outcome::NotLeader(leader) => {
+        Ok(Verdict::Signed(message)) => Wire::Signed(signed(&message)?),
+        Ok(Verdict::Repeated(message)) => Wire::RepeatedSignature(signed(&message)?),
+        Ok(Verdict::Denied(denial)) => Wire::Denied(encode_denial(denial)),
+        Ok(Verdict::NotNow(reason) | Verdict::GivenUp(reason)) => {
+            Wire::Failed(printable(&reason, MAX_REASON_BYTES))
+        }
+        Err(Declined::NotLeader(leader)) => {
             Wire::NotLeader(pb::NotLeader { leader: leader.map(|id| u32::from(id.get())) })
         }
-        Outcome::KeyUnavailable(why) => Wire::KeyUnavailable(printable(&why, MAX_REASON_BYTES)),
+        Err(Declined::KeyUnavailable(why)) => {
+            Wire::KeyUnavailable(printable(&why, MAX_REASON_BYTES))
+        }
     };
     Ok(pb::Forwarded { id: forwarded.id.0, outcome: Some(outcome) })
 }

@@ -15,8 +15,9 @@ use crate::privval::{
     RawMessage, Vote, VoteKind,
 };
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Carried, Forward, Forwarded, Grant, Outcome, Part,
+    Answer, AnswerBody, ApprovalRequest, Carried, Declined, Forward, Forwarded, Grant, Part,
     RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
+    Verdict,
 };
 use crate::protocol::{RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{
@@ -181,15 +182,15 @@ fn denials() -> Vec<Denial> {
 
 fn every_outcome() -> Vec<Message> {
     let mut outcomes = vec![
-        Outcome::Signed(signed(false)),
-        Outcome::Repeated(signed(true)),
-        Outcome::Signed(signed_both()),
-        Outcome::Failed("no quorum".into()),
-        Outcome::KeyUnavailable("throttled".into()),
-        Outcome::NotLeader(None),
-        Outcome::NotLeader(Some(id(15))),
+        Ok(Verdict::Signed(signed(false))),
+        Ok(Verdict::Repeated(signed(true))),
+        Ok(Verdict::Signed(signed_both())),
+        Ok(Verdict::NotNow("no quorum".into())),
+        Err(Declined::KeyUnavailable("throttled".into())),
+        Err(Declined::NotLeader(None)),
+        Err(Declined::NotLeader(Some(id(15)))),
     ];
-    outcomes.extend(denials().into_iter().map(Outcome::Denied));
+    outcomes.extend(denials().into_iter().map(|denial| Ok(Verdict::Denied(denial))));
     let forwarded = |outcome| Message::Forwarded(Forwarded { id: RequestId(u64::MAX), outcome });
     outcomes.into_iter().map(forwarded).collect()
 }
@@ -500,9 +501,10 @@ fn does_not_send_what_another_member_would_refuse() {
     assert_eq!(encode(twins).unwrap_err(), WireError::Duplicate { field: "sets", id: 1 });
     let long = ShareRequest { extension: whole(MAX_EXTENSION_BYTES + 1), ..order() };
     assert!(matches!(encode(Message::ShareRequest(long)), Err(WireError::TooMany { .. })));
-    let outcome = Outcome::Failed(format!("two\nlines {}", "ä".repeat(2000)));
+    let outcome = Ok(Verdict::NotNow(format!("two\nlines {}", "ä".repeat(2000))));
     let arrived = over_the_wire(Message::Forwarded(Forwarded { id: RequestId(1), outcome }));
-    let Ok(Message::Forwarded(Forwarded { outcome: Outcome::Failed(reason), .. })) = arrived else {
+    let Ok(Message::Forwarded(Forwarded { outcome: Ok(Verdict::NotNow(reason)), .. })) = arrived
+    else {
         panic!("a failure, made presentable");
     };
     assert!(reason.starts_with("two lines ä") && reason.len() <= MAX_REASON_BYTES);

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::warn;
 
 use super::{Shared, stopped};
-use crate::raft::network::{CallError, Reply, Request};
+use crate::raft::network::{CallError, RaftReply, Request};
 use crate::raft::successor::{candidates, missing_entries};
 use crate::raft::types::Vote;
 use crate::raft::{Raft, RaftError, RaftId};
@@ -104,7 +104,7 @@ impl Raft {
         let mut reasons = Vec::new();
         for id in candidates(&metrics, to)? {
             match self.ask(id, heartbeat(metrics.vote)).await {
-                Ok(Reply::Append(AppendEntriesResponse::Success)) => return Ok(id),
+                Ok(RaftReply::Append(AppendEntriesResponse::Success)) => return Ok(id),
                 Ok(_) => reasons.push(format!("member {} follows another leader", id.member())),
                 // A node in state recovery has not started Raft, and answers with no bytes.
                 Err(CallError::Encoding(_)) => {
@@ -154,7 +154,7 @@ impl Raft {
         }
     }
 
-    async fn ask(&self, to: RaftId, request: Request) -> Result<Reply, CallError> {
+    async fn ask(&self, to: RaftId, request: Request) -> Result<RaftReply, CallError> {
         (self.shared.caller)(to, request, self.shared.timing.election_min).await
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use super::cluster::{Cluster, PATIENCE, TIMING, has, id, leader, replicate};
 use super::*;
-use crate::raft::network::{Message, Reply, Request};
+use crate::raft::network::{Message, RaftReply, Request};
 use crate::raft::types::{SnapshotMeta, Vote};
 use crate::store::Store;
 use crate::types::MemberId;
@@ -25,7 +25,7 @@ fn in_the_name_of(member: u64) -> [Request; 3] {
     ]
 }
 
-async fn ask(raft: &Raft, from: u64, to: u64, request: Request) -> Reply {
+async fn ask(raft: &Raft, from: u64, to: u64, request: Request) -> RaftReply {
     let payload = serde_json::to_vec(&Message { to, request }).unwrap();
     serde_json::from_slice(&raft.handle(id(from), payload).await).unwrap()
 }
@@ -35,16 +35,16 @@ async fn no_member_speaks_for_another() {
     let cluster = Cluster::new(TIMING);
     let raft = cluster.start(1).await;
     for request in in_the_name_of(2) {
-        assert!(matches!(ask(&raft, 3, 0x101, request).await, Reply::Refused(_)));
+        assert!(matches!(ask(&raft, 3, 0x101, request).await, RaftReply::Refused(_)));
         assert!(raft.status().term < 1_000, "a forged message was obeyed");
     }
     for payload in [Vec::new(), b"{}".to_vec(), vec![0xff; 100]] {
         let answer = raft.handle(id(3), payload).await;
-        assert!(matches!(serde_json::from_slice(&answer).unwrap(), Reply::Refused(_)));
+        assert!(matches!(serde_json::from_slice(&answer).unwrap(), RaftReply::Refused(_)));
     }
     // The same from the right member is heard.
     let [append, ..] = in_the_name_of(2);
-    assert!(matches!(ask(&raft, 2, 0x101, append).await, Reply::Append(_)));
+    assert!(matches!(ask(&raft, 2, 0x101, append).await, RaftReply::Append(_)));
     assert_eq!(leader(&raft, None).await, id(2));
 }
 
@@ -56,15 +56,18 @@ async fn a_member_stands_only_at_the_word_of_the_leader_that_it_follows() {
     let raft = cluster.start(1).await;
     let [append, ..] = in_the_name_of(2);
     let vote = *append.vote();
-    assert!(matches!(ask(&raft, 2, 0x101, Request::Stand(vote)).await, Reply::Refused(_)));
-    assert!(matches!(ask(&raft, 2, 0x101, append).await, Reply::Append(_)));
+    assert!(matches!(ask(&raft, 2, 0x101, Request::Stand(vote)).await, RaftReply::Refused(_)));
+    assert!(matches!(ask(&raft, 2, 0x101, append).await, RaftReply::Append(_)));
     assert_eq!(leader(&raft, None).await, id(2));
     let other = Vote::new_committed(vote.leader_id.term, RaftId::new(id(3), 1).unwrap().number());
     for (from, vote) in [(3, vote), (3, other), (2, Vote { committed: false, ..vote })] {
-        assert!(matches!(ask(&raft, from, 0x101, Request::Stand(vote)).await, Reply::Refused(_)));
+        assert!(matches!(
+            ask(&raft, from, 0x101, Request::Stand(vote)).await,
+            RaftReply::Refused(_)
+        ));
     }
     assert_eq!(raft.status().term, vote.leader_id.term);
-    assert!(matches!(ask(&raft, 2, 0x101, Request::Stand(vote)).await, Reply::Stands));
+    assert!(matches!(ask(&raft, 2, 0x101, Request::Stand(vote)).await, RaftReply::Stands));
     let mut leadership = raft.leadership();
     let stands = leadership.wait_for(|now| now.term > vote.leader_id.term);
     assert_eq!(timeout(PATIENCE, stands).await.expect("does not stand").unwrap().leader, None);
@@ -76,7 +79,7 @@ async fn no_member_answers_for_another_life() {
     let raft = cluster.start(1).await;
     for to in [0x201, 0x102, 1] {
         for request in in_the_name_of(2) {
-            assert!(matches!(ask(&raft, 2, to, request).await, Reply::Refused(_)));
+            assert!(matches!(ask(&raft, 2, to, request).await, RaftReply::Refused(_)));
         }
     }
     assert!(raft.status().term < 1_000, "a message for another life was obeyed");
@@ -88,7 +91,7 @@ async fn no_message_brings_the_term_to_its_end() {
     let raft = cluster.start(1).await;
     let node = RaftId::new(id(2), 1).unwrap().number();
     let vote = VoteRequest::new(Vote::new(u64::MAX, node), None);
-    assert!(matches!(ask(&raft, 2, 0x101, Request::Vote(vote)).await, Reply::Refused(_)));
+    assert!(matches!(ask(&raft, 2, 0x101, Request::Vote(vote)).await, RaftReply::Refused(_)));
     assert!(raft.status().term < 1_000);
 }
 
@@ -208,7 +211,7 @@ async fn no_message_ends_this_process() {
     ];
     for (number, request) in requests.into_iter().enumerate() {
         let answer = ask(&rafts[0], 2, 0x101, request).await;
-        assert!(matches!(answer, Reply::Refused(_)), "request {number} was heard");
+        assert!(matches!(answer, RaftReply::Refused(_)), "request {number} was heard");
     }
     assert!(rafts[0].leadership().borrow().failed.is_none());
 }

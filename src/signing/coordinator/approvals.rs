@@ -9,7 +9,9 @@ use tracing::debug;
 use super::signing_session::{OpenGrants, measures_latency};
 use super::{Action, Content, Coordinator, Present, find};
 use crate::backend::{GrantSet, Granting, KeyFault};
-use crate::protocol::{ApprovalRequest, Grant, Misbehaviour, Outcome, SessionId};
+use crate::protocol::{
+    ApprovalRequest, Declined, Grant, Message, Misbehaviour, SessionId, Verdict,
+};
 use crate::signing::verified;
 use crate::signing::verified::Made;
 use crate::types::{ChainId, MemberId};
@@ -89,7 +91,7 @@ impl Coordinator {
             if request.extension.as_ref().is_none_or(measures_latency) {
                 self.note_sent(id, to, now);
             }
-            self.actions.push(Action::ApprovalRequest { to, request });
+            self.actions.push(Action::Send { to, message: Message::ApprovalRequest(request) });
         }
     }
 
@@ -117,7 +119,7 @@ impl Coordinator {
     /// Ends a session that another member may be able to complete.
     pub(super) fn end_as_unavailable(&mut self, chain: &ChainId, id: SessionId, why: &str) {
         let Some(session) = self.remove(chain, id) else { return };
-        self.finish_all(session, &Outcome::KeyUnavailable(why.to_owned()));
+        self.finish_all(session, &Err(Declined::KeyUnavailable(why.to_owned())));
     }
 
     /// A member will not grant in this session, or can no longer be reached.
@@ -237,9 +239,9 @@ impl Coordinator {
         let waiting: Vec<SessionId> = waiting.map(|session| session.id).collect();
         let why = format!("the key's backend {fault}");
         let outcome = if fault.is_of_the_request() {
-            Outcome::Failed(why)
+            Ok(Verdict::NotNow(why))
         } else {
-            Outcome::KeyUnavailable(why)
+            Err(Declined::KeyUnavailable(why))
         };
         for id in waiting {
             if let Some(session) = self.remove(chain, id) {

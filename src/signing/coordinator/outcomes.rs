@@ -5,7 +5,8 @@ use std::time::Instant;
 use super::chain_queue::ChainQueue;
 use super::signing_session::{SigningRequest, SigningSession};
 use super::{Action, Coordinator, Origin, Present, find};
-use crate::protocol::{Misbehaviour, Outcome, SessionId, Signed};
+use crate::protocol::{Misbehaviour, Outcome, SessionId, Signed, Verdict};
+use crate::signing::engine::Effect;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::verified;
 use crate::types::{ChainId, MemberId};
@@ -29,7 +30,7 @@ impl Coordinator {
         let denial = session.refusals.get(&me).or_else(|| session.refusals.values().next());
         let Some(denial) = denial.cloned() else { return };
         if let Some(session) = self.remove(chain, id) {
-            self.finish_all(session, &Outcome::Denied(denial));
+            self.finish_all(session, &Ok(Verdict::Denied(denial)));
         }
         self.resume_waiting(chain, present);
     }
@@ -56,16 +57,16 @@ impl Coordinator {
             let Some((signature, timestamp)) = vote.answers(&request.fields) else { continue };
             let signed = Signed { signature, timestamp, extension_signature };
             let outcome = if index == 0 && !session.is_repeat {
-                Outcome::Signed(signed)
+                Ok(Verdict::Signed(signed))
             } else {
-                Outcome::Repeated(signed)
+                Ok(Verdict::Repeated(signed))
             };
             self.finish(request.origin, outcome, session.trace.clone());
         }
         if !session.is_repeat {
             self.actions.push(Action::Settle(verified::settled(&session.key, &vote)));
         }
-        self.actions.push(Action::Count(Box::new(session.into_trace())));
+        self.count(session);
         self.learn(chain, vote);
         self.resume_waiting(chain, present);
     }
@@ -82,7 +83,7 @@ impl Coordinator {
         let mut trace = RequestTrace::of(chain, &request.fields, request.received);
         trace.settled = Some(now);
         let signed = Signed { signature, timestamp, extension_signature: None };
-        self.finish(request.origin, Outcome::Repeated(signed), trace);
+        self.finish(request.origin, Ok(Verdict::Repeated(signed)), trace);
     }
 
     pub(crate) fn resume_waiting(&mut self, chain: &ChainId, present: Present<'_>) {
@@ -102,11 +103,11 @@ impl Coordinator {
         let (trace, why) = (session.trace.clone(), not_in_time(session));
         let abandoned = session.requests.is_empty();
         for request in expired {
-            let outcome = Outcome::Failed(why.clone());
+            let outcome = Ok(Verdict::NotNow(why.clone()));
             self.finish(request.origin, outcome, trace.clone());
         }
         if abandoned && let Some(session) = self.remove(chain, id) {
-            self.actions.push(Action::Count(Box::new(session.into_trace())));
+            self.count(session);
         }
     }
 
@@ -116,9 +117,9 @@ impl Coordinator {
             queue.waiting.extract_if(.., |request| request.deadline <= now).collect();
         for request in expired {
             let trace = RequestTrace::of(chain, &request.fields, request.received);
-            let outcome = Outcome::Failed(
+            let outcome = Ok(Verdict::NotNow(
                 "no quorum: too few members have reported what they signed before".to_owned(),
-            );
+            ));
             self.finish(request.origin, outcome, trace);
         }
     }
@@ -128,7 +129,12 @@ impl Coordinator {
         for request in &session.requests {
             self.finish(request.origin, outcome.clone(), session.trace.clone());
         }
-        self.actions.push(Action::Count(Box::new(session.into_trace())));
+        self.count(session);
+    }
+
+    /// Counts a session that has ended, whoever made the request.
+    fn count(&mut self, session: SigningSession) {
+        self.actions.push(Action::Effect(Effect::Count(Box::new(session.into_trace()))));
     }
 
     pub(crate) fn finish(&mut self, origin: Origin, outcome: Outcome, trace: RequestTrace) {

@@ -11,11 +11,13 @@ use super::open_sets::OpenSets;
 use super::raw_session::{
     RawReply, RawRequestTrace, RawSigningRequest, RawSigningSession, RawVerdict,
 };
-use super::{Action, Coordinator, Present};
+use super::{Action, Coordinator, NEED_COMMITMENTS, Present};
 use crate::backend::KeyFault;
 use crate::protocol::{
-    Failure, Misbehaviour, Part, RawAnswer, RawAnswerBody, RawShareRequest, SessionId, SigningSet,
+    Failure, Message, Misbehaviour, Part, RawAnswer, RawAnswerBody, RawShareRequest, SessionId,
+    SigningSet,
 };
+use crate::signing::engine::Effect;
 use crate::types::{Line, LineLimit, MemberId, Signature};
 use cosigner_core::participant::POOL_TARGET;
 
@@ -95,7 +97,7 @@ impl Coordinator {
 
     fn end_raw(&mut self, request: &RawSigningRequest, verdict: RawVerdict) {
         let (ticket, trace) = (request.ticket, RawRequestTrace::of(request, None));
-        self.actions.push(Action::FinishRaw(Box::new(RawReply { ticket, verdict, trace })));
+        self.actions.push(Action::Effect(Effect::RawReply(RawReply { ticket, verdict, trace })));
     }
 
     fn raw_signing_session(&mut self, id: SessionId) -> Option<&mut RawSigningSession> {
@@ -106,7 +108,7 @@ impl Coordinator {
         let mut sessions = self.raw.sessions.iter();
         let Some(index) = sessions.position(|session| session.id == id) else { return };
         let RawSigningSession { ticket, trace, .. } = self.raw.sessions.swap_remove(index);
-        self.actions.push(Action::FinishRaw(Box::new(RawReply { ticket, verdict, trace })));
+        self.actions.push(Action::Effect(Effect::RawReply(RawReply { ticket, verdict, trace })));
     }
 
     /// Opens the best signing set that leaves enough commitments for votes. If there is none and no
@@ -135,7 +137,10 @@ impl Coordinator {
                 let mut members: Vec<MemberId> = members.collect();
                 members.sort_by_key(|&member| member == me);
                 for to in members {
-                    self.actions.push(Action::RawShareRequest { to, request: request.clone() });
+                    self.actions.push(Action::Send {
+                        to,
+                        message: Message::RawShareRequest(request.clone()),
+                    });
                 }
             }
             None if session.sets.has_live() => {}
@@ -157,7 +162,7 @@ impl Coordinator {
             )
         };
         for to in self.member_table.short_of(KEPT_FOR_VOTES + 1) {
-            self.actions.push(Action::Need { to });
+            self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
         }
         self.finish_raw(id, verdict);
     }

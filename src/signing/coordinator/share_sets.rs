@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 
 use super::member_table::{MemberTable, SUSPICIOUS, Wanted};
 use super::signing_session::{SigningSession, allowance, measures_latency};
-use super::{Action, Coordinator, Present, find};
+use super::{Action, Coordinator, NEED_COMMITMENTS, Present, find};
 use crate::frost::{NonceCommitment, RawCommitment};
-use crate::protocol::{Misbehaviour, SessionId, ShareRequest};
+use crate::protocol::{Message, Misbehaviour, SessionId, ShareRequest};
+use crate::signing::engine::Effect;
 use crate::signing::latency_estimator::LONGEST_TIMEOUT;
-use crate::signing::task::Packages;
+use crate::signing::task::{Packages, Task};
 use crate::types::{ChainId, MemberId};
 
 /// Sessions whose send times are kept, to measure late answers too.
@@ -64,7 +65,7 @@ impl Coordinator {
         }
         // Ask for more commitments before the next request needs them.
         for to in self.member_table.short_of(session.wanted().len()) {
-            self.actions.push(Action::Need { to });
+            self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
         }
         if !opened.is_empty() {
             // Send the requests first, so that they travel while the packages are computed.
@@ -72,7 +73,8 @@ impl Coordinator {
             let share_requests = share_requests(session, &opened, &self.member_table);
             let packages = to_prepare(session, &opened, self.member_table.me());
             self.send(id, share_requests, now);
-            self.actions.extend(packages.map(Action::Prepare));
+            let task = packages.map(|it| Effect::Compute(Box::new(Task::packages(it))));
+            self.actions.extend(task.map(Action::Effect));
         }
     }
 
@@ -91,7 +93,7 @@ impl Coordinator {
             if request.extension.as_ref().is_none_or(measures_latency) {
                 self.note_sent(id, to, now);
             }
-            self.actions.push(Action::ShareRequest { to, request });
+            self.actions.push(Action::Send { to, message: Message::ShareRequest(request) });
         }
     }
 

@@ -8,14 +8,14 @@ use super::hindrance::Hindrance;
 use crate::backend::{Granted, KeyFault, Signatures};
 use crate::frost::HedgeSecret;
 use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
-use crate::protocol::{LinkId, Message, Misbehaviour, Signed, SignedIncarnation};
+use crate::protocol::{LinkId, Message, Misbehaviour, SignedIncarnation, Verdict};
 use crate::raft::Settled;
 use crate::signing::coordinator::raw_session::RawReply;
 use crate::signing::recovery::RecoverySnapshot;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Signature, Threshold};
-use crate::watermark::{Denial, Record, Watermarked};
+use crate::watermark::{Record, Watermarked};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::Starting;
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
@@ -32,6 +32,8 @@ pub struct EngineOptions {
     /// Whether to announce this incarnation to each member that connects. A member that did not
     /// take part in the state recovery may not know it.
     pub tells_all: bool,
+    /// How long a request that fails is tried again before its validator is told.
+    pub keep_open: Duration,
     /// The Raft generation of its Raft state.
     pub raft_generation: u64,
     /// Watermark files of chains that are not among `chains`.
@@ -132,6 +134,8 @@ pub enum Input {
     AdoptionFailed,
     /// [`Effect::Prove`] is done: this member may give shares and grants.
     Proven,
+    /// The validator of this request does not wait any more.
+    Abandoned(u64),
     /// A whole key has signed or failed.
     KeyUsed {
         /// The chain.
@@ -272,7 +276,7 @@ pub enum Effect {
         message: Message,
     },
     /// Answer a validator.
-    Reply(Reply),
+    Reply(Conclusion),
     /// Count a request that this member has coordinated, for its own validators or for another
     /// member.
     Count(Box<RequestTrace>),
@@ -287,7 +291,7 @@ pub enum Effect {
 }
 
 /// The answer to a validator's request.
-pub struct Reply {
+pub struct Conclusion {
     /// Name of the request.
     pub ticket: u64,
     /// What to answer.
@@ -330,34 +334,6 @@ impl Cause {
             Self::Key => "key",
             Self::Settings => "settings",
             Self::Late => "late",
-        }
-    }
-}
-
-/// How a validator's request ended.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Verdict {
-    /// `signed`
-    Signed(Signed),
-    /// `repeated`
-    Repeated(Signed),
-    /// `denied`
-    Denied(Denial),
-    /// `failed`: the validator should ask again.
-    NotNow(String),
-    /// `failed` for so long that the validator should go on without this signature.
-    GivenUp(String),
-}
-
-impl Verdict {
-    /// The word used in logs and status.
-    #[must_use]
-    pub const fn word(&self) -> &'static str {
-        match self {
-            Self::Signed(_) => "signed",
-            Self::Repeated(_) => "repeated",
-            Self::Denied(_) => "denied",
-            Self::NotNow(_) | Self::GivenUp(_) => "failed",
         }
     }
 }

@@ -10,9 +10,8 @@ use super::cluster::{Cluster, chain, id, precommit, prevote, proposal};
 use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Dialect, Fields, RawBytes, RawMessage, Version, sign_bytes};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Failure, Forward, Forwarded, Message, Misbehaviour,
-    Outcome, Part, RawAnswer, RawAnswerBody, Report, RequestId, SessionId, SetShare, ShareRequest,
-    Signed,
+    Answer, AnswerBody, ApprovalRequest, Failure, Forward, Forwarded, Message, Misbehaviour, Part,
+    RawAnswer, RawAnswerBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed,
 };
 use crate::signing::{RawVerdict, Verdict};
 use crate::types::{Algorithm, MemberId, Signature, Timestamp};
@@ -147,7 +146,7 @@ fn answers_to_what_was_never_asked_change_nothing() {
         let body = RawAnswerBody::Shares(vec![]);
         Message::RawAnswer(RawAnswer { session, sets: vec![], body })
     };
-    let forwarded = Forwarded { id: RequestId(77), outcome: Outcome::Failed(String::new()) };
+    let forwarded = Forwarded { id: RequestId(77), outcome: Ok(Verdict::NotNow(String::new())) };
     for message in [
         shares(nobody, 0),
         shares(session, 0),
@@ -222,7 +221,7 @@ fn an_answer_to_another_members_forwarded_request_is_not_taken() {
         Message::Forward(forward) => Some(forward.id),
         _ => None,
     });
-    let outcome = Outcome::Failed("made up".to_owned());
+    let outcome = Ok(Verdict::NotNow("made up".to_owned()));
     let lie = Message::Forwarded(Forwarded { id: forward.unwrap(), outcome });
     say(&mut cluster, 3, 2, lie);
     assert_eq!(known_for(&cluster, 2, 3, Misbehaviour::UnaskedAnswer), 1);
@@ -360,7 +359,7 @@ fn a_leader_that_passes_on_wrong_signatures_is_gone_around_for_a_while() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
-            && let Outcome::Signed(Signed { timestamp, .. }) = &mut forwarded.outcome
+            && let Ok(Verdict::Signed(Signed { timestamp, .. })) = &mut forwarded.outcome
         {
             *timestamp = Timestamp::GO_ZERO;
         }
@@ -389,7 +388,7 @@ fn a_wrong_signature_that_is_passed_on_again_and_again_sends_the_request_elsewhe
     cluster.run();
     let (_, _, mut answer) = cluster.held.pop().unwrap();
     let Message::Forwarded(forwarded) = &mut answer else { panic!("{answer:?}") };
-    let Outcome::Signed(signed) = &mut forwarded.outcome else { panic!("{forwarded:?}") };
+    let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome else { panic!("{forwarded:?}") };
     signed.timestamp = Timestamp::GO_ZERO;
     for _ in 0..5 {
         cluster.deliver(id(1), id(3), answer.clone());

@@ -9,7 +9,7 @@ use super::cheats::{faults, is_signed, known_for, raw, requests, say};
 use super::cluster::{Cluster, chain, id, precommit, prevote};
 use crate::privval::{Dialect, Fields, RawBytes, RawMessage, Version};
 use crate::protocol::{
-    Answer, AnswerBody, Failure, Forward, Message, Misbehaviour, Outcome, RawAnswer, RawAnswerBody,
+    Answer, AnswerBody, Failure, Forward, Message, Misbehaviour, RawAnswer, RawAnswerBody,
     RequestId,
 };
 use crate::raft::Settled;
@@ -155,14 +155,14 @@ fn unsigned(cluster: &mut Cluster, seconds: i64) -> Vec<i64> {
 fn deny_all(message: &mut Message, from: MemberId, _: MemberId) {
     if let (Message::Forwarded(forwarded), true) = (message, from == id(1)) {
         let hrs = prevote(5, 1, 6).hrs();
-        forwarded.outcome = Outcome::Denied(Denial::BytesUnknown { hrs });
+        forwarded.outcome = Ok(Verdict::Denied(Denial::BytesUnknown { hrs }));
     }
 }
 
 /// It fails every request of others.
 fn fail_all(message: &mut Message, from: MemberId, _: MemberId) {
     if let (Message::Forwarded(forwarded), true) = (message, from == id(1)) {
-        forwarded.outcome = Outcome::Failed("no".to_owned());
+        forwarded.outcome = Ok(Verdict::NotNow("no".to_owned()));
     }
 }
 

@@ -12,9 +12,10 @@ use super::cluster::{Cluster, TestRng, chain, id, incarnation, precommit, prevot
 use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Fields, RawMessage};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Forward, Forwarded, KnownWatermark, Message, Misbehaviour,
-    Outcome, Part, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer, RecoveryBody, Report,
-    RequestId, SessionId, SetShare, Signed, SignedIncarnation, Standing,
+    Answer, AnswerBody, ApprovalRequest, Declined, Forward, Forwarded, KnownWatermark, Message,
+    Misbehaviour, Outcome, Part, RawAnswer, RawAnswerBody, RawShareRequest, RecoveryAnswer,
+    RecoveryBody, Report, RequestId, SessionId, SetShare, Signed, SignedIncarnation, Standing,
+    Verdict,
 };
 use crate::types::{Algorithm, Hrs, Incarnation, MemberId, Signature, Timestamp, UnixMillis};
 use crate::watermark::{Denial, Mark, Record};
@@ -102,15 +103,15 @@ impl Walk {
 
     fn outcome(&mut self) -> Outcome {
         match self.below(5) {
-            0 => Outcome::Failed("no".to_owned()),
-            1 => Outcome::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() }),
-            2 => Outcome::NotLeader(Some(self.anybody())),
-            3 => Outcome::KeyUnavailable("no".to_owned()),
-            _ => Outcome::Signed(Signed {
+            0 => Ok(Verdict::NotNow("no".to_owned())),
+            1 => Ok(Verdict::Denied(Denial::BytesUnknown { hrs: self.fields().hrs() })),
+            2 => Err(Declined::NotLeader(Some(self.anybody()))),
+            3 => Err(Declined::KeyUnavailable("no".to_owned())),
+            _ => Ok(Verdict::Signed(Signed {
                 signature: Signature::new(Algorithm::Ed25519, [5; 64]),
                 timestamp: Timestamp::GO_ZERO,
                 extension_signature: None,
-            }),
+            })),
         }
     }
 

@@ -20,7 +20,8 @@ use crate::privval::{
 use crate::protocol::{Answer, AnswerBody, Failure, LinkId, Message, SignedIncarnation};
 use crate::raft::Settled;
 use crate::signing::{
-    ChainKey, Effect, Engine, EngineOptions, Input, RawReply, Reply, Starting, Task, WholeKeyInfo,
+    ChainKey, Conclusion, Effect, Engine, EngineOptions, Input, RawReply, Starting, Task,
+    WholeKeyInfo,
 };
 use crate::types::{
     Algorithm, ChainId, ClusterKey, Height, Incarnation, KeyId, MemberId, PublicKey, Round,
@@ -93,7 +94,7 @@ pub(super) struct Node {
     pub(super) writes: VecDeque<Record>,
     /// Writes stay in the queue until [`Cluster::write_all`].
     pub(super) slow_disk: bool,
-    pub(super) replies: Vec<Reply>,
+    pub(super) replies: Vec<Conclusion>,
     pub(super) replicated: Vec<Settled>,
     /// What Raft says.
     pub(super) replica: Arc<Mutex<Option<Settled>>>,
@@ -412,6 +413,7 @@ impl Cluster {
             signed_incarnation: SignedIncarnation::unsigned(member, incarnation(member)),
             start: super::starts::proven(),
             tells_all: false,
+            keep_open: Duration::ZERO,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),
             unserved_keys: Vec::new(),
@@ -502,13 +504,18 @@ impl Cluster {
     }
 
     /// Asks and runs until nothing moves, then the answer.
-    pub(super) fn answer(&mut self, at: MemberId, fields: Fields, ext: Option<&[u8]>) -> Reply {
+    pub(super) fn answer(
+        &mut self,
+        at: MemberId,
+        fields: Fields,
+        ext: Option<&[u8]>,
+    ) -> Conclusion {
         let ticket = self.ask(at, fields, ext);
         self.run();
         self.reply(at, ticket).expect("no reply")
     }
 
-    pub(super) fn reply(&mut self, at: MemberId, ticket: u64) -> Option<Reply> {
+    pub(super) fn reply(&mut self, at: MemberId, ticket: u64) -> Option<Conclusion> {
         let replies = &mut self.nodes.get_mut(&at).unwrap().replies;
         let index = replies.iter().position(|reply| reply.ticket == ticket)?;
         Some(replies.remove(index))

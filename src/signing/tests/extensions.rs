@@ -288,7 +288,7 @@ fn an_answer_with_one_signature_of_two_is_not_passed_on() {
     type Tamper = fn(&mut Message, MemberId, MemberId);
     fn signature(message: &mut Message, from: MemberId) -> Option<&mut ExtensionSignature> {
         let Message::Forwarded(forwarded) = message else { return None };
-        let crate::protocol::Outcome::Signed(signed) = &mut forwarded.outcome else { return None };
+        let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome else { return None };
         (from == id(1)).then_some(signed.extension_signature.as_mut()?)
     }
     let tampers: [Tamper; 2] = [

@@ -527,3 +527,26 @@ fn a_request_that_waits_for_watermarks_survives_a_change_of_leader() {
     let reply = cluster.reply(id(2), ticket).expect("answered within 300 ms");
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
 }
+
+#[test]
+fn a_request_is_tried_again_while_its_validator_waits_and_answered_once() {
+    for is_abandoned in [false, true] {
+        let mut cluster = Cluster::unconnected(2, 3, None);
+        cluster.nodes.get_mut(&id(1)).unwrap().engine.keep_open(crate::signing::KEEP_OPEN);
+        let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
+        cluster.pass(Duration::from_millis(1500));
+        assert!(
+            cluster.nodes[&id(1)].replies.is_empty(),
+            "an attempt has failed, and nobody is told"
+        );
+        if is_abandoned {
+            cluster.input(id(1), Input::Abandoned(ticket));
+        }
+        cluster.pass(Duration::from_millis(1500));
+        cluster.connect(id(1), id(2));
+        cluster.pass(Duration::from_secs(5));
+        let verdicts: Vec<&str> =
+            cluster.nodes[&id(1)].replies.iter().map(|it| it.verdict.word()).collect();
+        assert_eq!(verdicts, [if is_abandoned { "failed" } else { "signed" }]);
+    }
+}

@@ -6,7 +6,7 @@ use cosigner_core::key::ChainKey;
 
 use super::cluster::{Cluster, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, ExtensionSignature, Fields, extension_sign_bytes, sign_bytes};
-use crate::protocol::{AnswerBody, Carried, Failure, Message, Outcome, Part, ShareRequest, Signed};
+use crate::protocol::{AnswerBody, Carried, Failure, Message, Part, ShareRequest, Signed};
 use crate::raft::Settled;
 use crate::signing::coordinator::chain_queue::ChainQueue;
 use crate::signing::{Input, Verdict};
@@ -297,7 +297,7 @@ fn a_signature_that_does_not_verify_is_not_passed_on() {
     let mut cluster = Cluster::new(2, 3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
-            && let Outcome::Signed(signed) = &mut forwarded.outcome
+            && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
         {
             signed.timestamp = crate::types::Timestamp::GO_ZERO;
         }
@@ -351,7 +351,7 @@ fn an_extension_signature_that_does_not_verify_or_is_missing_is_not_passed_on() 
     for tamper in [
         (|message, from, _| {
             if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
-                && let Outcome::Signed(signed) = &mut forwarded.outcome
+                && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
             {
                 let (replay_protected, non_rp) = (forged(), None);
                 signed.extension_signature = Some(ExtensionSignature { replay_protected, non_rp });
@@ -359,7 +359,7 @@ fn an_extension_signature_that_does_not_verify_or_is_missing_is_not_passed_on() 
         }) as fn(&mut Message, MemberId, MemberId),
         |message, from, _| {
             if let (Message::Forwarded(forwarded), true) = (message, from == id(1))
-                && let Outcome::Signed(signed) = &mut forwarded.outcome
+                && let Ok(Verdict::Signed(signed)) = &mut forwarded.outcome
             {
                 signed.extension_signature = None;
             }

@@ -100,6 +100,7 @@ impl Process {
             signed_incarnation,
             start,
             tells_all,
+            keep_open: Duration::ZERO,
             raft_generation: 1,
             unconfigured_chains: unconfigured_chains.collect(),
             unserved_keys: Vec::new(),

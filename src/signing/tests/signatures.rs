@@ -3,24 +3,24 @@
 use super::cluster::{Cluster, chain, id, precommit, prevote, proposal};
 use crate::privval::{extension_sign_bytes, sign_bytes};
 use crate::protocol::Signed;
-use crate::signing::{Reply, Verdict};
+use crate::signing::{Conclusion, Verdict};
 use crate::watermark::Denial;
 
-fn signed(reply: Reply) -> Signed {
+fn signed(reply: Conclusion) -> Signed {
     match reply.verdict {
         Verdict::Signed(signed) => signed,
         other => panic!("not signed: {other:?}"),
     }
 }
 
-fn repeated(reply: Reply) -> Signed {
+fn repeated(reply: Conclusion) -> Signed {
     match reply.verdict {
         Verdict::Repeated(signed) => signed,
         other => panic!("not repeated: {other:?}"),
     }
 }
 
-fn denied(reply: Reply) -> Denial {
+fn denied(reply: Conclusion) -> Denial {
     match reply.verdict {
         Verdict::Denied(denial) => denial,
         other => panic!("not denied: {other:?}"),

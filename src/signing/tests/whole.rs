@@ -5,8 +5,8 @@ use std::time::Duration;
 use super::cluster::{Cluster, KeyIs, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, Fields, extension_sign_bytes, sign_bytes};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Carried, Failure, Forward, Grant, Message, Outcome,
-    RequestId, Signed, Standing,
+    Answer, AnswerBody, ApprovalRequest, Carried, Declined, Failure, Forward, Grant, Message,
+    Outcome, RequestId, Signed, Standing,
 };
 use crate::signing::{Input, Verdict};
 use crate::types::{Incarnation, MemberId, SetupHash};
@@ -490,7 +490,7 @@ fn a_member_whose_disk_is_not_proven_asks_nobody_for_a_grant_and_says_so_at_once
         let [(_, _, Message::Forwarded(answer))] = &cluster.held[..] else {
             panic!("linked to {linked:?}: {:?}", cluster.held)
         };
-        let is_said = |outcome: &Outcome| matches!(outcome, Outcome::KeyUnavailable(why) if why.contains("not proven"));
+        let is_said = |outcome: &Outcome| matches!(outcome, Err(Declined::KeyUnavailable(why)) if why.contains("not proven"));
         assert!(is_said(&answer.outcome), "{:?}", answer.outcome);
     }
 }
@@ -609,7 +609,7 @@ fn a_forwarded_request_that_no_key_can_sign_says_so_to_its_member() {
     cluster.run();
     let told = cluster.held.iter().any(|(_, _, message)| {
         matches!(message, Message::Forwarded(forwarded)
-            if matches!(forwarded.outcome, Outcome::KeyUnavailable(_)))
+            if matches!(forwarded.outcome, Err(Declined::KeyUnavailable(_))))
     });
     assert!(told);
 }

@@ -2,8 +2,8 @@
 
 use cosigner::frost::RawCommitment;
 use cosigner::peer::{self};
-use cosigner::protocol::{
-    Message, Outcome, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
+use cosigner::protocol::{Declined, 
+    Message, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
 };
 use cosigner::types::{MemberId, SetupHash};
 
@@ -110,7 +110,7 @@ impl Mouth {
                 if let Some(id) = pick(&ids, index) {
                     forwarded.id = id;
                 }
-                if let Outcome::NotLeader(Some(leader)) = &mut forwarded.outcome {
+                if let Err(Declined::NotLeader(Some(leader))) = &mut forwarded.outcome {
                     *leader = id(index % 3 + 1);
                 }
             }

@@ -375,6 +375,7 @@ impl Seat {
             signed_incarnation: signed_incarnation(me, 1),
             start: super::starts::proven(),
             tells_all: false,
+            keep_open: Duration::ZERO,
             raft_generation: 1,
             unconfigured_chains: Vec::new(),
             unserved_keys: Vec::new(),

@@ -22,7 +22,7 @@ mod error;
 mod holders;
 mod member;
 
-pub use adopt::{Adoption, LastSigned, PublicShard, Shard};
+pub use adopt::{Adoption, PublicShard, Shard};
 pub use call::{Bytes, Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use error::CustodyError;
 pub use holders::Wish;

@@ -9,6 +9,7 @@ mod cluster;
 mod edition;
 mod host_port;
 mod hrs;
+mod json;
 mod key;
 mod line_limit;
 mod member;

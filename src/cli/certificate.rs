@@ -108,23 +108,18 @@ pub(super) fn run(home: &Home, command: &CertificateCommand) -> Result<(), Failu
                     "this is member {member} itself: run this on the other members"
                 )));
             }
-            let accept = CertificateChange::Accept {
-                member: member.get(),
-                certificate: certificate.to_string(),
-            };
+            let accept = CertificateChange::Accept { member, certificate };
             change(home, &accept)?;
             format!("accepts {certificate} as member {member}, too\n")
         }
         CertificateCommand::Use(args) => use_next(home, &known, &args.without)?,
         CertificateCommand::Cancel(args) => match args.member.filter(|it| *it != known.me) {
-            Some(member) => {
-                match change(home, &CertificateChange::Cancel { member: member.get() })? {
-                    true => format!("accepts only the present certificate of member {member}\n"),
-                    false => format!(
-                        "member {member} has no next certificate here; nothing was changed\n"
-                    ),
+            Some(member) => match change(home, &CertificateChange::Cancel { member })? {
+                true => format!("accepts only the present certificate of member {member}\n"),
+                false => {
+                    format!("member {member} has no next certificate here; nothing was changed\n")
                 }
-            }
+            },
             None => cancel_own(home)?,
         },
     };

@@ -35,7 +35,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let (chain, threshold) = (args.chain_id.to_string(), args.threshold);
+    let (chain, threshold) = (args.chain_id.clone(), args.threshold);
     let made = follow(home, &ControlRequest::NewKey { chain, threshold }, SIGNS_ON)?;
     let mut text = String::new();
     for made in made {

@@ -100,10 +100,10 @@ fn replacement(text: &str) -> Result<(MemberId, Named), String> {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let chain = args.chain_id.as_ref().map(ToString::to_string);
+    let chain = args.chain_id.clone();
     let (former, new): (Vec<_>, Vec<_>) = args.replace.iter().cloned().unzip();
-    let without = args.remove.iter().chain(&former).map(|member| member.get()).collect();
-    let with = args.add.iter().chain(&new).map(|named| Ok(named.find(home)?.get()));
+    let without = args.remove.iter().chain(&former).copied().collect();
+    let with = args.add.iter().chain(&new).map(|named| named.find(home));
     let with = with.collect::<Result<_, Failure>>()?;
     let request = ControlRequest::RenewShares { chain, threshold: args.threshold, with, without };
     let made = follow(home, &request, SIGNS_ON)?;

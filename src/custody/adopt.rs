@@ -12,17 +12,15 @@ use zeroize::Zeroizing;
 use super::call::Bytes;
 use super::error::CustodyError;
 use crate::frost::{FrostError, SigningShare, VerifyingKey, VerifyingShare, threshold_of};
-use crate::types::{
-    ChainId, ClusterKey, Height, Hrs, HrsError, MemberId, PublicKey, Round, Step, Threshold,
-};
+use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold};
 
 /// A shard as its operator brings it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shard {
-    chain: String,
+    chain: ChainId,
     /// The member with this number has to take it.
-    member: u16,
+    member: MemberId,
     /// The secret.
     share: Bytes,
     public: PublicShard,
@@ -39,13 +37,8 @@ pub struct PublicShard {
     /// How many sign together, as the operator says.
     threshold: u16,
     /// The last signature that its cosigner knows of.
-    last_signed: Option<LastSigned>,
+    last_signed: Option<Hrs>,
 }
-
-/// The height, round and step of a signature.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(into = "(i64, i32, u8)", try_from = "(i64, i32, u8)")]
-pub struct LastSigned(pub Hrs);
 
 /// How far an adoption has come.
 #[derive(Debug, PartialEq, Eq)]
@@ -77,15 +70,15 @@ impl Shard {
             public_key: Bytes(public_key.as_bytes().to_vec()),
             verifying_share: Bytes(share.verifying_share().to_bytes().to_vec()),
             threshold,
-            last_signed: last_signed.map(LastSigned),
+            last_signed,
         };
-        let (chain, share) = (chain.to_string(), Bytes(share.to_bytes().to_vec()));
-        Self { chain, member: member.get(), share, public }
+        let (chain, share) = (chain.clone(), Bytes(share.to_bytes().to_vec()));
+        Self { chain, member, share, public }
     }
 
     /// Of which chain, and what is kept of it.
     pub(super) fn open(self, me: MemberId) -> Result<(ChainId, KeptShard), CustodyError> {
-        let (bytes, of) = (Zeroizing::new(self.share.0), MemberId::new(self.member.into())?);
+        let (bytes, of) = (Zeroizing::new(self.share.0), self.member);
         if of != me {
             return Err(CustodyError::ShardOf { of, me });
         }
@@ -93,7 +86,7 @@ impl Shard {
         let share = SigningShare::from_bytes(bytes)?;
         let verifying_share = Bytes(share.verifying_share().to_bytes().to_vec());
         let public = PublicShard { verifying_share, ..self.public };
-        Ok((ChainId::new(self.chain)?, KeptShard { share, public }))
+        Ok((self.chain, KeptShard { share, public }))
     }
 }
 
@@ -102,12 +95,11 @@ impl Shard {
 pub(super) fn split_elsewhere(
     chain: &ChainId,
     members: &BTreeSet<MemberId>,
-    shards: &BTreeMap<u16, PublicShard>,
+    shards: &BTreeMap<MemberId, PublicShard>,
 ) -> Result<(ClusterKey, Hrs), CustodyError> {
     let mut shares = BTreeMap::new();
     let (mut keys, mut thresholds) = (Vec::new(), Vec::new());
     for (&member, shard) in shards {
-        let member = MemberId::new(member.into())?;
         let share = shard.verifying_share.0.as_slice().try_into();
         let share = share.map_err(|_| CustodyError::UnfitShard(Some(member)))?;
         shares.insert(member, VerifyingShare::from_bytes(share)?);
@@ -147,7 +139,7 @@ pub(super) fn split_elsewhere(
     }
     let threshold = Threshold::new(t, u16::try_from(members.len()).unwrap_or(u16::MAX))?;
     let last_signed = shards.values().filter_map(|shard| shard.last_signed).max();
-    let LastSigned(last_signed) = last_signed.ok_or(CustodyError::NeverSigned)?;
+    let last_signed = last_signed.ok_or(CustodyError::NeverSigned)?;
     let verifying_shares = shares.iter().map(|(&id, share)| (id, share.to_bytes())).collect();
     let key = ClusterKey {
         chain: chain.clone(),
@@ -157,19 +149,4 @@ pub(super) fn split_elsewhere(
         verifying_shares,
     };
     Ok((key, last_signed))
-}
-
-impl From<LastSigned> for (i64, i32, u8) {
-    fn from(LastSigned(hrs): LastSigned) -> Self {
-        (hrs.height.get(), hrs.round.get(), hrs.step.number())
-    }
-}
-
-impl TryFrom<(i64, i32, u8)> for LastSigned {
-    type Error = HrsError;
-
-    fn try_from((height, round, step): (i64, i32, u8)) -> Result<Self, HrsError> {
-        let (height, round) = (Height::new(height)?, Round::new(round)?);
-        Ok(Self(Hrs { height, round, step: Step::from_number(step.into())? }))
-    }
 }

@@ -14,15 +14,9 @@ use crate::types::{ChainId, ClusterKey, MemberId, PublicKey, SetupHash, Threshol
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Call {
     /// What do you hold of this chain's key?
-    Look {
-        /// The chain.
-        chain: String,
-    },
+    Look { chain: ChainId },
     /// Which shard of this chain's key have you, from a program that signed before?
-    Shard {
-        /// The chain.
-        chain: String,
-    },
+    Shard { chain: ChainId },
     /// Check this, and deal if you are a dealer.
     Deal(Proposal),
     /// These are the dealings of all dealers.
@@ -30,7 +24,7 @@ pub enum Call {
         /// Of which run.
         run: Bytes,
         /// By dealer.
-        dealings: BTreeMap<u16, Bytes>,
+        dealings: BTreeMap<MemberId, Bytes>,
     },
     /// Fetch your parts from the dealers, and store your share.
     Store {
@@ -47,7 +41,7 @@ pub enum Call {
     /// Put this generation in force.
     Use {
         /// The chain.
-        chain: String,
+        chain: ChainId,
         /// The generation.
         generation: Generation,
         /// The edition of the member list that has it.
@@ -58,32 +52,26 @@ pub enum Call {
     /// Forget all generations before this one.
     Forget {
         /// The chain.
-        chain: String,
+        chain: ChainId,
         /// The generation.
         generation: Generation,
     },
     /// What have you signed with this chain's key?
-    Marks {
-        /// The chain.
-        chain: String,
-    },
-    /// These are my settings of this chain, as lines of `cosigner.toml`: take them if it is new to you. Members of 0.2.0 and before
+    Marks { chain: ChainId },
+    /// These are settings of this chain, as lines of `cosigner.toml`: take them if it is new to you. Members of 0.2.0 and before
     /// do not know this.
     Settings {
         /// The chain.
-        chain: String,
+        chain: ChainId,
         /// The lines.
         lines: String,
     },
     /// Which settings of this chain may others take over? Members of 0.2.0 and before do not know this.
-    TellSettings {
-        /// The chain.
-        chain: String,
-    },
+    TellSettings { chain: ChainId },
     /// Take over what the others have signed with shares that are gone.
     Settle {
         /// The chain.
-        chain: String,
+        chain: ChainId,
         /// The generation that is left.
         generation: Generation,
     },
@@ -98,7 +86,7 @@ pub struct SplitKey {
     /// How many of the holders sign.
     threshold: u16,
     /// Each holder's public share.
-    verifying_shares: BTreeMap<u16, Bytes>,
+    verifying_shares: BTreeMap<MemberId, Bytes>,
 }
 
 impl SplitKey {
@@ -109,7 +97,7 @@ impl SplitKey {
         Self {
             public_key: Bytes(key.public_key.as_bytes().to_vec()),
             threshold: key.threshold.map_or(0, Threshold::t),
-            verifying_shares: shares.map(|(id, share)| (id.get(), Bytes(share.to_vec()))).collect(),
+            verifying_shares: shares.map(|(id, share)| (*id, Bytes(share.to_vec()))).collect(),
         }
     }
 
@@ -121,8 +109,7 @@ impl SplitKey {
         let malformed = |_: Vec<u8>| CustodyError::DifferentDealings;
         let mut verifying_shares = BTreeMap::new();
         for (member, share) in self.verifying_shares {
-            let share = share.0.try_into().map_err(malformed)?;
-            verifying_shares.insert(MemberId::new(member.into())?, share);
+            verifying_shares.insert(member, share.0.try_into().map_err(malformed)?);
         }
         let n = u16::try_from(verifying_shares.len()).unwrap_or(u16::MAX);
         Ok(ClusterKey {
@@ -142,20 +129,20 @@ pub struct Proposal {
     /// Names the run: random.
     pub run: Bytes,
     /// The chain.
-    pub chain: String,
+    pub chain: ChainId,
     /// The shards of all members, if these are what the dealers deal. `None` for shares in force, and a new key.
-    pub shards: Option<BTreeMap<u16, PublicShard>>,
+    pub shards: Option<BTreeMap<MemberId, PublicShard>>,
     /// The members that get shares.
-    pub holders: BTreeSet<u16>,
+    pub holders: BTreeSet<MemberId>,
     /// How many of them sign.
     pub threshold: u16,
     /// The number of the new generation.
     pub generation: u32,
     /// Hash of the member list that all must have, without this chain's key.
-    pub list: Bytes,
+    pub list: SetupHash,
     /// The members that deal their shares of the present key, and the public half of each share. `None` for
     /// a new key, of which all deal a part.
-    pub dealers: Option<BTreeMap<u16, Bytes>>,
+    pub dealers: Option<BTreeMap<MemberId, Bytes>>,
 }
 
 /// The answer to a [`Call`].
@@ -193,7 +180,7 @@ pub struct Holding {
     /// The edition of its member list.
     pub serial: u64,
     /// Hash of its member list, without this chain's key.
-    pub list: Bytes,
+    pub list: SetupHash,
     /// With which shares it coordinates.
     pub in_force: Option<Generation>,
     /// Of which generations it gives shares.
@@ -210,7 +197,7 @@ pub struct Holding {
 
 /// A generation of a key's shares. Ordered by number; of two that were made at once, the hash decides.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(into = "(u32, Bytes)", try_from = "(u32, Bytes)")]
+#[serde(into = "(u32, SetupHash)", from = "(u32, SetupHash)")]
 pub struct Generation {
     /// Counts up, from 1.
     pub number: u32,
@@ -243,17 +230,36 @@ impl fmt::Debug for Bytes {
     }
 }
 
-impl From<Generation> for (u32, Bytes) {
-    fn from(generation: Generation) -> Self {
-        (generation.number, Bytes(generation.setup.0.to_vec()))
+impl From<Generation> for (u32, SetupHash) {
+    fn from(Generation { number, setup }: Generation) -> Self {
+        (number, setup)
     }
 }
 
-impl TryFrom<(u32, Bytes)> for Generation {
-    type Error = &'static str;
+impl From<(u32, SetupHash)> for Generation {
+    fn from((number, setup): (u32, SetupHash)) -> Self {
+        Self { number, setup }
+    }
+}
 
-    fn try_from((number, setup): (u32, Bytes)) -> Result<Self, Self::Error> {
-        let setup = setup.0.try_into().map_err(|_| "the hash of a generation has 32 bytes")?;
-        Ok(Self { number, setup: SetupHash(setup) })
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Members of two releases hash a proposal as this text, and must come to the same.
+    #[test]
+    fn a_call_is_the_text_that_it_was_in_0_2_0() {
+        let hash = "ab".repeat(32);
+        let shard =
+            r#"{"public_key":"01","verifying_share":"02","threshold":2,"last_signed":[5,0,3]}"#;
+        let deal = format!(
+            r#"{{"deal":{{"run":"0f","chain":"c-1","shards":{{"1":{shard}}},"holders":[1,3],"threshold":2,"generation":4,"list":"{hash}","dealers":{{"3":"02"}}}}}}"#
+        );
+        let forget = format!(r#"{{"forget":{{"chain":"c-1","generation":[4,"{hash}"]}}}}"#);
+        for text in [deal, forget] {
+            let call: Call = serde_json::from_str(&text).unwrap();
+            assert_eq!(serde_json::to_string(&call).unwrap(), text);
+        }
+        assert!(serde_json::from_str::<Call>(r#"{"look":{"chain":""}}"#).is_err());
     }
 }

@@ -38,7 +38,7 @@ impl Ceremony {
         proposal: &Proposal,
         share: Option<&SigningShare>,
     ) -> Result<Self, CustodyError> {
-        let chain = ChainId::new(&proposal.chain)?;
+        let chain = proposal.chain.clone();
         let holders = Holders::proposed(proposal)?;
         let (receivers, threshold) = (holders.members.clone(), holders.threshold);
         let elsewhere = proposal.shards.as_ref();
@@ -78,10 +78,12 @@ impl Ceremony {
     }
 
     /// Takes the dealings of all dealers, and gives their hash.
-    pub(super) fn agree(&mut self, dealings: &BTreeMap<u16, Bytes>) -> Result<Bytes, CustodyError> {
+    pub(super) fn agree(
+        &mut self,
+        dealings: &BTreeMap<MemberId, Bytes>,
+    ) -> Result<Bytes, CustodyError> {
         let (mut decoded, mut culprits) = (BTreeMap::new(), BTreeMap::new());
-        for (member, bytes) in dealings {
-            let member = MemberId::new((*member).into())?;
+        for (&member, bytes) in dealings {
             match Dealing::from_bytes(&self.plan, &bytes.0) {
                 Ok(dealing) => drop(decoded.insert(member, dealing)),
                 Err(fault) => drop(culprits.insert(member, fault)),
@@ -154,11 +156,10 @@ impl Ceremony {
 /// Together they must be the key, which [`Plan::reshare`] checks. So they need not be those in this member's list: it may
 /// have an earlier generation, or no share at all, and gets one like all others.
 fn decoded(
-    dealers: &BTreeMap<u16, Bytes>,
+    dealers: &BTreeMap<MemberId, Bytes>,
 ) -> Result<BTreeMap<MemberId, VerifyingShare>, CustodyError> {
     let mut shares = BTreeMap::new();
     for (&dealer, share) in dealers {
-        let dealer = MemberId::new(dealer.into())?;
         let share = share.0.as_slice().try_into().map_err(|_| DkgError::NotADealer(dealer))?;
         shares.insert(dealer, VerifyingShare::from_bytes(share)?);
     }

@@ -40,8 +40,7 @@ impl Holders {
 
     /// Those that a proposal names.
     pub(super) fn proposed(proposal: &Proposal) -> Result<Self, CustodyError> {
-        let members = proposal.holders.iter().map(|member| MemberId::new((*member).into()));
-        Ok(Self::new(members.collect::<Result<_, _>>()?, proposal.threshold)?)
+        Ok(Self::new(proposal.holders.clone(), proposal.threshold)?)
     }
 
     /// Those of a key that is split.

@@ -164,7 +164,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     pub async fn answer(&self, from: MemberId, call: Call) -> CallReply {
         let answered = match call {
             Call::Look { chain } => self.holding(&chain).await.map(CallReply::Holds),
-            Call::Shard { chain } => self.public_shard(&chain).map(CallReply::Shard),
+            Call::Shard { chain } => Ok(CallReply::Shard(self.public_shard(&chain))),
             Call::Deal(proposal) => self.deal(&proposal).await.map(CallReply::Dealt),
             Call::Agree { run, dealings } => {
                 self.run(&run, |ceremony| ceremony.agree(&dealings)).map(CallReply::Agreed)
@@ -181,29 +181,27 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 self.settle(&chain, generation).await.map(|()| CallReply::Done)
             }
             Call::Forget { chain, generation } => self.forget(&chain, generation).await.map(done),
-            Call::TellSettings { chain } => self.settings(&chain).await.map(CallReply::Settings),
-            Call::Settings { chain, lines } => {
-                self.take_settings(&chain, lines).await.map(|()| CallReply::Done)
-            }
+            Call::TellSettings { chain } => self
+                .vault
+                .settings(&chain)
+                .await
+                .map(CallReply::Settings)
+                .map_err(CustodyError::Vault),
+            Call::Settings { chain, lines } => self
+                .vault
+                .take_settings(&chain, lines)
+                .await
+                .map(|()| CallReply::Done)
+                .map_err(CustodyError::Vault),
         };
         answered.unwrap_or_else(|why| CallReply::Refused(why.to_string()))
     }
 
-    async fn settings(&self, chain: &str) -> Result<String, CustodyError> {
-        self.vault.settings(&ChainId::new(chain)?).await.map_err(CustodyError::Vault)
-    }
-
-    async fn take_settings(&self, chain: &str, lines: String) -> Result<(), CustodyError> {
-        let chain = ChainId::new(chain)?;
-        self.vault.take_settings(&chain, lines).await.map_err(CustodyError::Vault)
-    }
-
-    async fn holding(&self, chain: &str) -> Result<Holding, CustodyError> {
-        let chain = ChainId::new(chain)?;
-        let local = self.look(&chain).await?;
+    async fn holding(&self, chain: &ChainId) -> Result<Holding, CustodyError> {
+        let local = self.look(chain).await?;
         Ok(Holding {
             serial: local.cluster.serial(),
-            list: list(&local.cluster, &chain),
+            list: local.cluster.hash_beside(chain),
             in_force: local.in_force,
             held: local.held.into_keys().collect(),
             is_settled: local.is_settled,
@@ -213,11 +211,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
         })
     }
 
-    async fn marks(&self, chain: &str) -> Result<Option<Bytes>, CustodyError> {
-        let chain = ChainId::new(chain)?;
+    async fn marks(&self, chain: &ChainId) -> Result<Option<Bytes>, CustodyError> {
         // A disk that went back has forgotten what the others are to learn from it.
-        self.check_proven(&self.look(&chain).await?)?;
-        self.vault.marks(&chain).await.map_err(CustodyError::Vault)
+        self.check_proven(&self.look(chain).await?)?;
+        self.vault.marks(chain).await.map_err(CustodyError::Vault)
     }
 
     async fn look(&self, chain: &ChainId) -> Result<Local, CustodyError> {
@@ -225,11 +222,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 
     async fn deal(&self, proposal: &Proposal) -> Result<Option<Bytes>, CustodyError> {
-        let chain = ChainId::new(&proposal.chain)?;
+        let chain = proposal.chain.clone();
         // Also where it deals nothing: its last signature counts.
         proposal.shards.as_ref().map(|shards| self.own_shard(&chain, shards)).transpose()?;
         let local = self.look(&chain).await?;
-        if list(&local.cluster, &chain) != proposal.list {
+        if local.cluster.hash_beside(&chain) != proposal.list {
             return Err(CustodyError::DifferentLists(vec![self.me]));
         }
         if proposal.run.0.len() != RUN_BYTES {
@@ -244,7 +241,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::Implausible);
         }
         self.check_agreed(&local, &chain, proposal)?;
-        let is_dealer = |dealers: &BTreeMap<u16, Bytes>| dealers.contains_key(&self.me.get());
+        let is_dealer = |dealers: &BTreeMap<MemberId, Bytes>| dealers.contains_key(&self.me);
         let share = match proposal.dealers.as_ref().is_some_and(is_dealer) {
             true => Some(self.share_to_deal(&chain, proposal).await?),
             false => None,
@@ -273,7 +270,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         if let Some(present) = present.filter(|_| changes) {
             wish.threshold = Some(present.wanted(&local.cluster, &wish)?.threshold.t());
         }
-        let call = Call::Look { chain: chain.to_string() };
+        let call = Call::Look { chain: chain.clone() };
         let replies = self.ask_others(wish.without.iter().copied(), &call).await;
         let gone = replies.into_iter().filter(|(_, reply)| reply.is_err());
         let gone = gone.map(|(member, _)| member).collect();
@@ -317,7 +314,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             Some(shards) => self.own_shard(chain, shards),
             None => {
                 let dealers = proposal.dealers.as_ref();
-                let public = dealers.and_then(|dealers| dealers.get(&self.me.get())).cloned();
+                let public = dealers.and_then(|dealers| dealers.get(&self.me)).cloned();
                 let public = public.ok_or(DkgError::NotADealer(self.me))?;
                 self.vault.share(chain, public).await.map_err(CustodyError::Vault)
             }
@@ -373,7 +370,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         members: &BTreeSet<MemberId>,
         lowest: u32,
     ) -> Result<(), CustodyError> {
-        let call = Call::Marks { chain: chain.to_string() };
+        let call = Call::Marks { chain: chain.clone() };
         let replies = self.ask_others(members.iter().copied(), &call).await;
         let records = answers_of_all(replies, |reply| match reply {
             CallReply::Marks(record) => Ok(record),
@@ -408,13 +405,12 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// Only what all its holders hold, and never an earlier generation.
     async fn put_in_force(
         &self,
-        chain: &str,
+        chain: &ChainId,
         generation: Generation,
         serial: u64,
         key: SplitKey,
     ) -> Result<Option<String>, CustodyError> {
-        let chain = ChainId::new(chain)?;
-        let local = self.look(&chain).await?;
+        let local = self.look(chain).await?;
         if serial > local.cluster.serial().saturating_add(MOST_BEHIND.into()) {
             return Err(CustodyError::Implausible);
         }
@@ -425,11 +421,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
         if local.in_force > Some(generation) {
             return Err(CustodyError::Later);
         }
-        let key = key.listed(&chain, generation.number)?;
+        let key = key.listed(chain, generation.number)?;
         let next = Holders::of(&key).ok_or_else(|| CustodyError::NoSplitKey(chain.clone()))?;
-        self.check_successor(&local, &chain, &key, &next)?;
+        self.check_successor(&local, chain, &key, &next)?;
         let holds = |holding: &Holding| holding.held.contains(&generation);
-        self.check_others(&chain, &next, holds).await?;
+        self.check_others(chain, &next, holds).await?;
         let is_own = next.members.contains(&self.me);
         if is_own && !local.held.contains_key(&generation) {
             return Err(CustodyError::NotAtAll(vec![self.me]));
@@ -441,11 +437,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let mut agreed = lock(&self.agreed);
         let has_all =
             |it: &Agreed| next.wanted(&local.cluster, &it.wish).is_ok_and(|it| it == next);
-        if agreed.get(&chain).is_some_and(has_all) {
-            agreed.remove(&chain);
+        if agreed.get(chain).is_some_and(has_all) {
+            agreed.remove(chain);
         }
         drop(agreed);
-        lock(&self.shards).remove(&chain);
+        lock(&self.shards).remove(chain);
         done.map_err(CustodyError::Vault)
     }
 
@@ -474,11 +470,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// Only once all members have this generation in force.
     async fn forget(
         &self,
-        chain: &str,
+        chain: &ChainId,
         generation: Generation,
     ) -> Result<Option<String>, CustodyError> {
-        let chain = ChainId::new(chain)?;
-        let local = self.look(&chain).await?;
+        let local = self.look(chain).await?;
         if local.in_force != Some(generation) {
             return Err(CustodyError::NotAtAll(vec![self.me]));
         }
@@ -486,14 +481,14 @@ impl<P: Peers, V: Vault> Member<P, V> {
             self.check_proven(&local)?;
         }
         let uses = |holding: &Holding| holding.in_force == Some(generation);
-        let holders = local.present(&chain)?;
-        self.check_others(&chain, &holders, uses).await?;
+        let holders = local.present(chain)?;
+        self.check_others(chain, &holders, uses).await?;
         if !holders.members.contains(&self.me) {
             // Nor does this process give shares that are still in its memory.
-            let done = self.vault.take_over(&chain, Vec::new(), generation.number).await;
+            let done = self.vault.take_over(chain, Vec::new(), generation.number).await;
             done.map_err(CustodyError::Vault)?;
         }
-        self.vault.forget(&chain, generation).await.map_err(CustodyError::Vault)
+        self.vault.forget(chain, generation).await.map_err(CustodyError::Vault)
     }
 
     /// While holders change, a member whose disk may have gone back does nothing: it could have forgotten a later step.
@@ -502,9 +497,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 
     /// Only once nobody can sign with earlier shares any more: then all that was signed with them can be known.
-    async fn settle(&self, chain: &str, generation: Generation) -> Result<(), CustodyError> {
-        let chain = ChainId::new(chain)?;
-        let local = self.look(&chain).await?;
+    async fn settle(&self, chain: &ChainId, generation: Generation) -> Result<(), CustodyError> {
+        let local = self.look(chain).await?;
         if local.in_force != Some(generation) {
             return Err(CustodyError::NotAtAll(vec![self.me]));
         }
@@ -515,9 +509,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let has_only = |it: &Holding| {
             it.is_proven && it.in_force == Some(generation) && it.held.first() == Some(&generation)
         };
-        let left = self.check_others(&chain, &local.present(&chain)?, has_only).await?;
-        self.learn(&chain, &left, generation.number).await?;
-        self.vault.settle(&chain).await.map_err(CustodyError::Vault)
+        let left = self.check_others(chain, &local.present(chain)?, has_only).await?;
+        self.learn(chain, &left, generation.number).await?;
+        self.vault.settle(chain).await.map_err(CustodyError::Vault)
     }
 
     /// Members that are gone for good: the operator of this one has said that they shall have no share, and they did not
@@ -534,7 +528,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         holders: &Holders,
         is_fit: impl Fn(&Holding) -> bool,
     ) -> Result<BTreeSet<MemberId>, CustodyError> {
-        let (call, gone) = (Call::Look { chain: chain.to_string() }, self.gone(chain));
+        let (call, gone) = (Call::Look { chain: chain.clone() }, self.gone(chain));
         let (mut left, mut unfit) = (holders.members.clone(), Vec::new());
         for (member, reply) in self.ask_others(holders.members.iter().copied(), &call).await {
             match reply {
@@ -560,7 +554,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         members: &BTreeSet<MemberId>,
         is_fit: impl Fn(&Holding) -> bool,
     ) -> Vec<MemberId> {
-        let call = Call::Look { chain: chain.to_string() };
+        let call = Call::Look { chain: chain.clone() };
         let replies = self.ask_others(members.iter().copied(), &call).await;
         let is_unfit = |reply: &Result<CallReply, String>| match reply {
             Ok(CallReply::Holds(holding)) => !is_fit(holding),
@@ -602,11 +596,6 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 
 fn done(left: Option<String>) -> CallReply {
     left.map_or(CallReply::Done, CallReply::DoneBut)
-}
-
-/// Hash of a member list without this chain's key.
-fn list(cluster: &Cluster, chain: &ChainId) -> Bytes {
-    Bytes(cluster.hash_beside(chain).0.to_vec())
 }
 
 /// What all of them have answered, or why some have not. `answer` gives a reply back that is none.

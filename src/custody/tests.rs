@@ -502,7 +502,7 @@ async fn made_and_not_used() -> (Arc<World>, Generation) {
 
 fn use_it(world: &World, generation: Generation) -> Call {
     let key = SplitKey::of(&world.disks[&id(1)].lock().unwrap().held[&generation].0);
-    Call::Use { chain: chain().to_string(), generation, serial: 3, key }
+    Call::Use { chain: chain(), generation, serial: 3, key }
 }
 
 fn is_refused(reply: CallReply, says: &str) {
@@ -621,7 +621,7 @@ async fn a_change_that_has_stopped_in_between_ends_with_the_threshold_that_was_w
 #[tokio::test]
 async fn former_shares_are_wiped_only_where_all_use_the_new_ones() {
     let (world, generation) = made_and_not_used().await;
-    let name = || chain().to_string();
+    let name = || chain();
     let forget = || Call::Forget { chain: name(), generation };
     is_refused(world.process(id(1)).answer(id(2), forget()).await, "member 1 has not");
     for member in [1, 2] {
@@ -640,10 +640,10 @@ async fn what_was_signed_is_learnt_only_once_nobody_has_former_shares() {
         assert_eq!(world.process(id(member)).answer(id(1), call).await, CallReply::Done);
     }
     world.disks[&id(1)].lock().unwrap().is_settled = false;
-    let settle = || Call::Settle { chain: chain().to_string(), generation };
+    let settle = || Call::Settle { chain: chain(), generation };
     is_refused(world.process(id(1)).answer(id(2), settle()).await, "members 2 and 3 have not");
     for member in [1, 2, 3] {
-        let forget = Call::Forget { chain: chain().to_string(), generation };
+        let forget = Call::Forget { chain: chain(), generation };
         assert_eq!(world.process(id(member)).answer(id(1), forget).await, CallReply::Done);
     }
     assert_eq!(world.process(id(1)).answer(id(2), settle()).await, CallReply::Done);
@@ -655,7 +655,7 @@ async fn what_was_signed_is_learnt_only_once_nobody_has_former_shares() {
 async fn nobody_learns_from_a_disk_that_may_have_gone_back() {
     let world = World::with_others(Some(2), 3, 0, 1);
     let marks = || {
-        let call = Call::Marks { chain: chain().to_string() };
+        let call = Call::Marks { chain: chain() };
         async { world.process(id(2)).answer(id(1), call).await }
     };
     assert!(matches!(marks().await, CallReply::Marks(Some(_))));
@@ -677,7 +677,7 @@ async fn nobody_puts_a_key_in_force_that_the_present_holders_do_not_hold() {
         let list = members(3).with_key(made.clone()).unwrap();
         let generation = generation(&list).unwrap();
         let key = SplitKey::of(&made);
-        let call = Call::Use { chain: chain().to_string(), generation, serial: 3, key };
+        let call = Call::Use { chain: chain(), generation, serial: 3, key };
         is_refused(world.process(id(1)).answer(id(3), call).await, "waits for its own operator");
     }
     assert_eq!(world.key(), key);
@@ -695,7 +695,7 @@ async fn a_removal_is_no_cover_for_shares_of_others() {
     made.threshold = Threshold::new(2, 3).ok();
     let generation = generation(&members(5).with_key(made.clone()).unwrap()).unwrap();
     let key = SplitKey::of(&made);
-    let call = Call::Use { chain: chain().to_string(), generation, serial: 3, key };
+    let call = Call::Use { chain: chain(), generation, serial: 3, key };
     is_refused(world.process(id(1)).answer(id(3), call).await, "waits for its own operator");
 }
 
@@ -768,11 +768,11 @@ async fn a_part_is_only_for_who_has_the_same_dealings() {
     let run = Bytes(vec![1; 16]);
     let proposal = Proposal {
         run: run.clone(),
-        chain: chain().to_string(),
-        holders: [1, 2, 3].into(),
+        chain: chain(),
+        holders: [1, 2, 3].map(id).into(),
         threshold: 2,
         generation: 1,
-        list: Bytes(members(3).hash_beside(&chain()).0.to_vec()),
+        list: members(3).hash_beside(&chain()),
         dealers: None,
         shards: None,
     };
@@ -780,7 +780,7 @@ async fn a_part_is_only_for_who_has_the_same_dealings() {
     for member in 1..=3 {
         let reply = world.process(id(member)).answer(id(1), Call::Deal(proposal.clone())).await;
         let CallReply::Dealt(Some(dealing)) = reply else { panic!("{reply:?}") };
-        dealings.insert(member, dealing);
+        dealings.insert(id(member), dealing);
     }
     let one = world.process(id(1));
     let agree = Call::Agree { run: run.clone(), dealings };

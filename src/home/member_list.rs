@@ -22,7 +22,7 @@ pub enum MemberChange {
     /// These join, in the same order on all members: their numbers follow from it.
     Add(Vec<NewMember>),
     /// These leave. They have no share any more.
-    Remove(Vec<u16>),
+    Remove(Vec<MemberId>),
 }
 
 /// A member that joins.
@@ -32,7 +32,7 @@ pub struct NewMember {
     /// `host:port` where the others reach it.
     pub address: String,
     /// The pin of its certificate.
-    pub certificate: String,
+    pub certificate: CertificatePin,
 }
 
 impl MemberChange {
@@ -50,8 +50,7 @@ impl MemberChange {
         let mut members: Vec<Member> = list.members().values().cloned().collect();
         match self {
             Self::Add(joining) => {
-                for NewMember { address, certificate } in joining {
-                    let certificate: CertificatePin = certificate.parse().map_err(text)?;
+                for &NewMember { ref address, certificate } in joining {
                     if list.member_by_pin(certificate).is_none() {
                         known.check_new(certificate).map_err(text)?;
                         let (id, address) = (free_id(&members)?, address.clone());
@@ -60,8 +59,6 @@ impl MemberChange {
                 }
             }
             Self::Remove(leaving) => {
-                let leaving = leaving.iter().map(|id| MemberId::new((*id).into()));
-                let leaving: Vec<MemberId> = leaving.collect::<Result<_, _>>().map_err(text)?;
                 if leaving.contains(&me) {
                     return Err(format!("this is member {me} itself: run this on those that stay"));
                 }
@@ -213,7 +210,7 @@ mod tests {
     }
 
     fn new(number: u8) -> NewMember {
-        let certificate = CertificatePin([number; 32]).to_string();
+        let certificate = CertificatePin([number; 32]);
         NewMember { address: format!("10.0.0.{number}:2222"), certificate }
     }
 
@@ -247,18 +244,22 @@ mod tests {
         assert_eq!(grown.members()[&id(4)].address, new(9).address, "in the order of the request");
         assert_eq!(add.apply(&grown, &Certificates::first(&grown), me), Ok(None), "once more");
 
-        let left = MemberChange::Remove(vec![4])
+        let left = MemberChange::Remove(vec![MemberId::new(4).unwrap()])
             .apply(&grown, &Certificates::first(&grown), me)
             .unwrap()
             .unwrap();
         assert_eq!(ids(&left), [1, 2, 3, 5]);
         assert_eq!(
-            MemberChange::Remove(vec![4]).apply(&left, &Certificates::first(&left), me),
+            MemberChange::Remove(vec![MemberId::new(4).unwrap()]).apply(
+                &left,
+                &Certificates::first(&left),
+                me
+            ),
             Ok(None),
             "once more"
         );
         for (leaving, says) in [(1, "this is member 1 itself"), (2, "member 2 still has a share")] {
-            let refused = MemberChange::Remove(vec![leaving])
+            let refused = MemberChange::Remove(vec![MemberId::new(leaving).unwrap()])
                 .apply(&grown, &Certificates::first(&grown), me)
                 .unwrap_err();
             assert!(refused.contains(says), "{refused}");
@@ -334,7 +335,7 @@ mod tests {
                     let leaves = self.list.member_by_pin(joins).unwrap();
                     self.renew(leaves.get().into());
                     self.former.extend(self.certificates.present(leaves));
-                    self.change(&MemberChange::Remove(vec![leaves.get()]));
+                    self.change(&MemberChange::Remove(vec![leaves]));
                 }
                 Step::Restart => {}
                 Step::RestoredList => self.list = self.first.clone(),
@@ -361,7 +362,7 @@ mod tests {
                 for former in &known.former {
                     let accepted = known.certificates.member_by_pin(*former);
                     assert_eq!(accepted, None, "{steps:?}: {former}");
-                    let joins = NewMember { certificate: former.to_string(), ..new(60) };
+                    let joins = NewMember { certificate: *former, ..new(60) };
                     let joined = MemberChange::Add(vec![joins]).apply(
                         &known.list,
                         &known.certificates,

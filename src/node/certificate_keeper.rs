@@ -11,7 +11,7 @@ use tracing::{info, warn};
 
 use super::control_socket::ControlReply;
 use crate::home::{Home, write_certificates};
-use crate::protocol::{CertificateError, Certificates};
+use crate::protocol::Certificates;
 use crate::types::{CertificatePin, Cluster, MemberId};
 
 /// A change that an operator wants.
@@ -21,14 +21,14 @@ pub enum CertificateChange {
     /// Accept this certificate of a member, too.
     Accept {
         /// The member.
-        member: u16,
+        member: MemberId,
         /// The certificate's pin.
-        certificate: String,
+        certificate: CertificatePin,
     },
     /// Accept a member's unused next certificate no more.
     Cancel {
         /// The member.
-        member: u16,
+        member: MemberId,
     },
 }
 
@@ -38,15 +38,11 @@ impl CertificateChange {
     /// # Errors
     /// A sentence that says why it cannot be made.
     pub fn apply(&self, certificates: &mut Certificates) -> Result<bool, String> {
-        let id = |member: u16| MemberId::new(member.into()).map_err(|why| why.to_string());
-        let in_words = |why: CertificateError| why.to_string();
-        match self {
-            Self::Accept { member, certificate } => {
-                let pin = certificate.parse::<CertificatePin>().map_err(|why| why.to_string())?;
-                certificates.accept(id(*member)?, pin).map_err(in_words)
-            }
-            Self::Cancel { member } => certificates.cancel(id(*member)?).map_err(in_words),
-        }
+        let changed = match *self {
+            Self::Accept { member, certificate } => certificates.accept(member, certificate),
+            Self::Cancel { member } => certificates.cancel(member),
+        };
+        changed.map_err(|why| why.to_string())
     }
 }
 
@@ -128,12 +124,13 @@ mod tests {
         };
         let stored = || read_certificates(&keeper.home, &cluster, me).unwrap();
         let next = CertificatePin([9; 32]);
-        let accept = CertificateChange::Accept { member: 2, certificate: next.to_string() };
+        let accept =
+            CertificateChange::Accept { member: MemberId::new(2).unwrap(), certificate: next };
         for changed in [true, false] {
             assert_eq!(keeper.change(&accept).await, ControlReply::Changed { changed });
             assert!(stored().accepts(other, next));
         }
-        let nobody = CertificateChange::Cancel { member: 3 };
+        let nobody = CertificateChange::Cancel { member: MemberId::new(3).unwrap() };
         assert!(matches!(keeper.change(&nobody).await, ControlReply::Unfit { .. }));
 
         tokio::spawn(keeper.clone().follow());

@@ -26,7 +26,7 @@ use self::near::Near;
 use super::certificate_keeper::CertificateKeeper;
 use super::drain::{give_up_leadership, obstacle, with_findings};
 use super::member_keeper::MemberKeeper;
-use super::share_maker::{Order, ShareMaker};
+use super::share_maker::{ShareMaker, carry_out};
 use super::status_source::StatusSource;
 use crate::home::Home;
 use crate::raft::RaftError;
@@ -186,15 +186,11 @@ impl ControlHandler {
     /// Gives the last reply. Those before it go to the stream.
     async fn answer(&self, line: &[u8], stream: &mut UnixStream) -> ControlReply {
         match serde_json::from_slice(line) {
-            Ok(ControlRequest::NewKey { chain, threshold }) => {
-                self.make_shares(Order::NewKey { chain, threshold }, stream).await
-            }
-            Ok(ControlRequest::AdoptShard(shard)) => {
-                self.make_shares(Order::Adopt(shard), stream).await
-            }
-            Ok(ControlRequest::RenewShares { chain, threshold, with, without }) => {
-                self.make_shares(Order::Renew { chain, threshold, with, without }, stream).await
-            }
+            Ok(
+                request @ (ControlRequest::NewKey { .. }
+                | ControlRequest::AdoptShard(_)
+                | ControlRequest::RenewShares { .. }),
+            ) => self.make_shares(request, stream).await,
             Ok(ControlRequest::LeaderTransfer { to }) => self.transfer_leadership(to).await,
             Ok(ControlRequest::Drain { force }) => self.drain(force).await,
             Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
@@ -212,16 +208,16 @@ impl ControlHandler {
         }
     }
 
-    async fn make_shares(&self, order: Order, stream: &mut UnixStream) -> ControlReply {
+    async fn make_shares(&self, request: ControlRequest, stream: &mut UnixStream) -> ControlReply {
         let Some(maker) = self.keepers.shares.clone() else {
             return ControlReply::Unfit {
                 why: "this node signs alone: it has no shares".to_owned(),
             };
         };
-        info!(?order, "new shares requested");
+        info!(order = ?request, "new shares requested");
         let (replies, mut queue) = unbounded_channel();
         // What was begun goes on if the client leaves.
-        let mut made = tokio::spawn(async move { order.carry_out(&maker, &replies).await });
+        let mut made = tokio::spawn(async move { carry_out(request, &maker, &replies).await });
         loop {
             tokio::select! {
                 biased;

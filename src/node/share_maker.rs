@@ -11,14 +11,12 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::control_socket::{ControlReply, MadeShares};
+use super::control_socket::{ControlReply, ControlRequest, MadeShares};
 use super::engine_thread::wall;
 use super::event::{EngineStatus, Event};
 use super::share_calls::{self, OtherMembers};
 use super::unserved_key::unserved_key;
-use crate::custody::{
-    Adoption, Bytes, CustodyError, Generation, Local, Member, Shard, Vault, Wish,
-};
+use crate::custody::{Adoption, Bytes, CustodyError, Generation, Local, Member, Vault, Wish};
 use crate::frost::SigningShare;
 use crate::home::{
     HeldGeneration, KeyShares, KnownShares, MemberChange, PresentShares, RunningHome, generation_of,
@@ -57,91 +55,80 @@ pub(super) struct HomeVault {
 /// Of which generations there are shares, as it was read last.
 type Known = BTreeMap<ChainId, KnownShares>;
 
-/// What an operator asks for.
-#[derive(Debug)]
-pub(super) enum Order {
-    NewKey { chain: String, threshold: u16 },
-    Renew { chain: Option<String>, threshold: Option<u16>, with: Vec<u16>, without: Vec<u16> },
-    Adopt(Shard),
+/// Leads all members through what an operator asks of the shares, and tells each step.
+pub(super) async fn carry_out(
+    request: ControlRequest,
+    maker: &ShareMaker,
+    replies: &UnboundedSender<ControlReply>,
+) -> Result<(), String> {
+    // The client may have left.
+    let say = |what| drop(replies.send(ControlReply::Step { what }));
+    let made = |key: &ClusterKey| {
+        let (threshold, members) = key.threshold.map_or((1, 1), |it| (it.t(), it.n()));
+        let (chain, public_key) = (key.chain.to_string(), key.public_key.base64());
+        let made = MadeShares { chain, public_key, threshold, members, generation: key.generation };
+        drop(replies.send(ControlReply::Shares(made)));
+    };
+    match request {
+        ControlRequest::NewKey { chain, threshold } => {
+            made(&maker.new_key(&chain, threshold, &say).await.map_err(text)?)
+        }
+        ControlRequest::AdoptShard(shard) => match maker.adopt(shard, &say).await.map_err(text)? {
+            Adoption::Done(key) => made(&key),
+            Adoption::Waits(missing) => {
+                missing.iter().for_each(|(member, why)| say(format!("member {member} {why}")))
+            }
+        },
+        ControlRequest::RenewShares { chain, threshold, with, without } => {
+            renew(maker, chain, &Wish { threshold, with, without }, &say, made).await?
+        }
+        _ => return Err("that makes no shares".to_owned()),
+    }
+    Ok(())
 }
 
-impl Order {
-    /// Leads all members through it, and tells each step.
-    pub(super) async fn carry_out(
-        self,
-        maker: &ShareMaker,
-        replies: &UnboundedSender<ControlReply>,
-    ) -> Result<(), String> {
-        // The client may have left.
-        let say = |what| drop(replies.send(ControlReply::Step { what }));
-        let made = |key: &ClusterKey| {
-            let threshold = key.threshold.map_or((1, 1), |it| (it.t(), it.n()));
-            let made = MadeShares {
-                chain: key.chain.to_string(),
-                public_key: key.public_key.base64(),
-                threshold: threshold.0,
-                members: threshold.1,
-                generation: key.generation,
-            };
-            drop(replies.send(ControlReply::Shares(made)));
-        };
-        match self {
-            Self::NewKey { chain, threshold } => {
-                let chain = ChainId::new(chain).map_err(text)?;
-                made(&maker.new_key(&chain, threshold, &say).await.map_err(text)?);
+/// Renews the shares of one chain, or of all that have a split key.
+async fn renew(
+    maker: &ShareMaker,
+    chain: Option<ChainId>,
+    wish: &Wish,
+    say: &(impl Fn(String) + Send + Sync),
+    made: impl Fn(&ClusterKey),
+) -> Result<(), String> {
+    let is_one = chain.is_some();
+    if is_one && wish.changes_holders() {
+        return Err("all keys have the same holders: leave --chain-id out".to_owned());
+    }
+    let chains = match chain {
+        Some(chain) => vec![chain],
+        None => maker.vault().split_chains().await?,
+    };
+    // Also for those that come after one that has to wait for other operators.
+    for chain in &chains {
+        maker.agree(chain, wish).await.map_err(text)?;
+    }
+    for chain in chains {
+        match maker.renew(&chain, wish, say).await {
+            Ok(key) => made(&key),
+            // Such a key signs nothing any more, and must not hold up the others.
+            Err(why @ CustodyError::TooFew { .. }) if !is_one && !maker.vault().serves(&chain) => {
+                say(format!(
+                    "chain {chain} is left as it is: {why}. If it has ended, run `cosigner member drop-key {chain}` on each cosigner"
+                ))
             }
-            Self::Adopt(shard) => match maker.adopt(shard, &say).await.map_err(text)? {
-                Adoption::Done(key) => made(&key),
-                Adoption::Waits(missing) => {
-                    missing.iter().for_each(|(member, why)| say(format!("member {member} {why}")));
-                }
-            },
-            Self::Renew { chain, threshold, with, without } => {
-                let ids = |all: Vec<u16>| {
-                    let all = all.into_iter().map(|member| MemberId::new(member.into()));
-                    all.collect::<Result<_, _>>().map_err(text)
-                };
-                let wish = Wish { threshold, with: ids(with)?, without: ids(without)? };
-                if chain.is_some() && wish.changes_holders() {
-                    return Err("all keys have the same holders: leave --chain-id out".to_owned());
-                }
-                let is_one = chain.is_some();
-                let chains = match chain {
-                    Some(chain) => vec![ChainId::new(chain).map_err(text)?],
-                    None => maker.vault().split_chains().await?,
-                };
-                // Also for those that come after one that has to wait for other operators.
-                for chain in &chains {
-                    maker.agree(chain, &wish).await.map_err(text)?;
-                }
-                for chain in chains {
-                    match maker.renew(&chain, &wish, &say).await {
-                        Ok(key) => made(&key),
-                        // Such a key signs nothing any more, and must not hold up the others.
-                        Err(why @ CustodyError::TooFew { .. })
-                            if !is_one && !maker.vault().serves(&chain) =>
-                        {
-                            say(format!(
-                                "chain {chain} is left as it is: {why}. If it has ended, run `cosigner member drop-key {chain}` on \
-                             each cosigner"
-                            ))
-                        }
-                        Err(why) => {
-                            return match why.waits_for_others() {
-                                Some(waits) if wish != Wish::default() => {
-                                    say(waits);
-                                    Ok(())
-                                }
-                                Some(_) => Err(format!("chain {chain}: {why}. {FORMER_HOLDERS}")),
-                                None => Err(format!("chain {chain}: {why}")),
-                            };
-                        }
+            Err(why) => {
+                return match why.waits_for_others() {
+                    Some(waits) if *wish != Wish::default() => {
+                        say(waits);
+                        Ok(())
                     }
-                }
+                    Some(_) => Err(format!("chain {chain}: {why}. {FORMER_HOLDERS}")),
+                    None => Err(format!("chain {chain}: {why}")),
+                };
             }
         }
-        Ok(())
     }
+    Ok(())
 }
 
 impl Vault for HomeVault {

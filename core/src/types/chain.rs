@@ -8,7 +8,7 @@ use super::is_lookalike;
 const MAX_BYTES: usize = 50;
 
 /// A CometBFT chain id: 1 to 50 bytes of UTF-8.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 pub struct ChainId(String);
 
 /// Why a chain id was refused.

@@ -7,7 +7,7 @@ use std::fmt;
 const MAX_MEMBERS: u16 = 15;
 
 /// A cosigner's number in its cluster, 1 to 15; also its FROST identifier.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 pub struct MemberId(u16);
 
 /// How many of how many: `t` of `n`. A value with 2t ≤ n cannot be made (I6).

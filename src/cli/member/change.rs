@@ -64,10 +64,9 @@ pub(super) fn add(home: &Home, args: &AddArgs) -> Result<(), Failure> {
     let mut lines = read_lines(&text_of(&args.lines)?)?;
     // The numbers follow from the lines alone, so that all members make the same list.
     lines.sort_by_key(MemberLine::order);
-    let joining = lines.iter().map(|line| NewMember {
-        address: line.address.to_string(),
-        certificate: line.certificate.to_string(),
-    });
+    let joining = lines
+        .iter()
+        .map(|line| NewMember { address: line.address.to_string(), certificate: line.certificate });
     let steps = next_steps(&[
         "Do the same on the next member.".to_owned(),
         "When all have them, compare the number, and run `cosigner member join` on the new ones."
@@ -116,7 +115,7 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<(), Failure> {
 }
 
 pub(super) fn remove(home: &Home, args: &RemoveArgs) -> Result<(), Failure> {
-    let leaving = args.members.iter().map(|member| member.get()).collect();
+    let leaving = args.members.clone();
     let step = "Do the same on the next member that stays.".to_owned();
     print(&(changed(home, &MemberChange::Remove(leaving))? + &next_steps(&[step])))
 }

@@ -87,14 +87,14 @@ impl<P: Peers, V: Vault> Member<P, V> {
         &self,
         chain: &ChainId,
         members: &BTreeSet<MemberId>,
-    ) -> Result<(BTreeMap<u16, PublicShard>, Vec<(MemberId, String)>), CustodyError> {
-        let call = Call::Shard { chain: chain.to_string() };
+    ) -> Result<(BTreeMap<MemberId, PublicShard>, Vec<(MemberId, String)>), CustodyError> {
+        let call = Call::Shard { chain: chain.clone() };
         let mut replies = self.ask_others(members.iter().copied(), &call).await;
-        replies.push((self.me, Ok(CallReply::Shard(self.public_shard(chain.as_str())?))));
+        replies.push((self.me, Ok(CallReply::Shard(self.public_shard(chain)))));
         let (mut shards, mut missing) = (BTreeMap::new(), Vec::new());
         for (member, reply) in replies {
             match reply {
-                Ok(CallReply::Shard(Some(shard))) => drop(shards.insert(member.get(), shard)),
+                Ok(CallReply::Shard(Some(shard))) => drop(shards.insert(member, shard)),
                 Ok(CallReply::Shard(None)) => missing.push((member, "has no shard yet".to_owned())),
                 Ok(reply) => missing.push((member, unexpected(reply))),
                 Err(why) => missing.push((member, why)),
@@ -103,20 +103,19 @@ impl<P: Peers, V: Vault> Member<P, V> {
         Ok((shards, missing))
     }
 
-    pub(super) fn public_shard(&self, chain: &str) -> Result<Option<PublicShard>, CustodyError> {
-        let shards = lock(&self.shards);
-        Ok(shards.get(&ChainId::new(chain)?).map(|kept| kept.public.clone()))
+    pub(super) fn public_shard(&self, chain: &ChainId) -> Option<PublicShard> {
+        lock(&self.shards).get(chain).map(|kept| kept.public.clone())
     }
 
     /// This member's shard, if a proposal says of it what this member says.
     pub(super) fn own_shard(
         &self,
         chain: &ChainId,
-        proposed: &BTreeMap<u16, PublicShard>,
+        proposed: &BTreeMap<MemberId, PublicShard>,
     ) -> Result<SigningShare, CustodyError> {
         let shards = lock(&self.shards);
         let kept = shards.get(chain);
-        let kept = kept.filter(|kept| proposed.get(&self.me.get()) == Some(&kept.public));
+        let kept = kept.filter(|kept| proposed.get(&self.me) == Some(&kept.public));
         let share = kept.ok_or(CustodyError::OtherShard)?.share.to_bytes();
         Ok(SigningShare::from_bytes(&share)?)
     }

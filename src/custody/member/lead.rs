@@ -5,9 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 
-use super::{
-    Local, MOST_BEHIND, Member, Peers, RUN_BYTES, Vault, answers_of_all, list, unexpected,
-};
+use super::{Local, MOST_BEHIND, Member, Peers, RUN_BYTES, Vault, answers_of_all, unexpected};
 use crate::custody::holders::{Holders, Wish};
 use crate::custody::{
     Bytes, Call, CallReply, CustodyError, Generation, Holding, Proposal, SplitKey,
@@ -137,7 +135,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         all: &Members,
     ) -> Result<Proposal, CustodyError> {
         // But for this key, all must have the same list.
-        let list = list(&all.local.cluster, chain);
+        let list = all.local.cluster.hash_beside(chain);
         let others = all.holdings.iter().filter(|(_, holding)| holding.list != list);
         let others: Vec<MemberId> = others.map(|(&member, _)| member).collect();
         if !others.is_empty() {
@@ -150,9 +148,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
         SysRng.try_fill_bytes(&mut run).map_err(|why| DkgError::Randomness(why.to_string()))?;
         Ok(Proposal {
             run: Bytes(run),
-            chain: chain.to_string(),
+            chain: chain.clone(),
             shards: None,
-            holders: next.members.iter().map(|member| member.get()).collect(),
+            holders: next.members.clone(),
             threshold: next.threshold.t(),
             generation,
             list,
@@ -172,7 +170,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let (mut dealings, mut dealers) = (BTreeMap::new(), Vec::new());
         for (member, reply) in self.ask_all(&holders, Call::Deal(proposal)).await? {
             if let CallReply::Dealt(Some(dealing)) = reply {
-                dealings.insert(member.get(), dealing);
+                dealings.insert(member, dealing);
                 dealers.push(member);
             }
         }
@@ -205,7 +203,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let key = local.held.get(&generation).ok_or(CustodyError::Leaves)?.clone();
         let editions = holdings.values().map(|holding| holding.serial);
         let serial = editions.max().unwrap_or(0).saturating_add(1);
-        let name = chain.to_string();
+        let name = chain.clone();
         let call = Call::Use { chain: name.clone(), generation, serial, key: SplitKey::of(&key) };
         say_what_is_left(self.ask_all(holdings.keys(), call).await?, say);
         say("the new shares are in force".to_owned());
@@ -230,11 +228,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
     ) {
         let all = holdings.iter().filter(|(member, _)| key.verifying_shares.contains_key(member));
         let (serving, new): (Vec<_>, Vec<_>) = all.partition(|(_, it)| it.serves);
-        let teller =
+        let source =
             serving.iter().map(|(member, _)| **member).min_by_key(|member| *member != self.me);
-        let Some(teller) = teller.filter(|_| !new.is_empty()) else { return };
-        let chain = key.chain.to_string();
-        let told = self.ask(teller, Call::TellSettings { chain: chain.clone() }).await;
+        let Some(source) = source.filter(|_| !new.is_empty()) else { return };
+        let chain = key.chain.clone();
+        let told = self.ask(source, Call::TellSettings { chain: chain.clone() }).await;
         let Ok(CallReply::Settings(lines)) = told else { return };
         for (&member, _) in new.into_iter().filter(|_| !lines.is_empty()) {
             let call = Call::Settings { chain: chain.clone(), lines: lines.clone() };
@@ -259,7 +257,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         away: &BTreeSet<MemberId>,
     ) -> Result<Members, CustodyError> {
         let local = self.look(chain).await?;
-        let call = Call::Look { chain: chain.to_string() };
+        let call = Call::Look { chain: chain.clone() };
         let members = local.cluster.members().keys().copied();
         let (mut holdings, mut missing) = (BTreeMap::new(), Vec::new());
         for (member, reply) in self.ask_others(members, &call).await {
@@ -275,7 +273,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         }
         // One lie must not make all numbers that are left too small.
         let number = |it: &Holding| it.held.last().map_or(0, |held| held.number).max(it.lowest);
-        let own = self.holding(chain.as_str()).await?;
+        let own = self.holding(chain).await?;
         let is_far = |it: &Holding| {
             number(it) > number(&own).saturating_add(MOST_BEHIND)
                 || it.serial > own.serial.saturating_add(MOST_BEHIND.into())
@@ -370,7 +368,7 @@ fn dealers(
     present: Generation,
     next: &Holders,
     all: &Members,
-) -> Result<BTreeMap<u16, Bytes>, CustodyError> {
+) -> Result<BTreeMap<MemberId, Bytes>, CustodyError> {
     let holders = all.holdings.iter().filter(|(_, it)| it.held.contains(&present));
     let holders = holders.map(|(&member, _)| member).filter(|it| next.members.contains(it));
     let holders: Vec<MemberId> = holders.collect();
@@ -381,9 +379,8 @@ fn dealers(
     if holders.len() < usize::from(needed) {
         return Err(CustodyError::TooFew { needed, holders });
     }
-    let share = |member: &MemberId| {
-        Some((member.get(), Bytes(listed.verifying_shares.get(member)?.to_vec())))
-    };
+    let share =
+        |member: &MemberId| Some((*member, Bytes(listed.verifying_shares.get(member)?.to_vec())));
     Ok(holders.iter().filter_map(share).take(needed.into()).collect())
 }
 

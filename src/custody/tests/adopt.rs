@@ -114,20 +114,20 @@ async fn a_member_deals_its_shard_only_as_it_has_described_it() {
     let three = World::new(None, 3, 1);
     import(&three, 3, shard(&dealt, 3, 3, 2, at(9))).await.unwrap();
     for (world, of) in [(&world, 1), (&world, 2), (&three, 3)] {
-        let call = Call::Shard { chain: chain().to_string() };
+        let call = Call::Shard { chain: chain() };
         let CallReply::Shard(Some(shard)) = world.process(id(of)).answer(id(1), call).await else {
             panic!()
         };
-        shards.insert(of, shard);
+        shards.insert(id(of), shard);
     }
     let proposal = |shards| Proposal {
         run: Bytes(vec![1; 16]),
-        chain: chain().to_string(),
-        holders: [1, 2, 3].into(),
+        chain: chain(),
+        holders: [1, 2, 3].map(id).into(),
         threshold: 2,
         generation: 1,
-        list: Bytes(members(3).hash_beside(&chain()).0.to_vec()),
-        dealers: Some([1, 2].map(|of| (of, public(&dealt, of))).into()),
+        list: members(3).hash_beside(&chain()),
+        dealers: Some([1, 2].map(|of| (id(of), public(&dealt, of))).into()),
         shards: Some(shards),
     };
     let one = world.process(id(1));

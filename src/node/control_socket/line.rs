@@ -1,5 +1,6 @@
 //! The protocol of the socket: a request and its replies, each one line of JSON.
 
+use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
 use std::os::unix::net::UnixStream;
 use std::time::Duration;
@@ -10,6 +11,7 @@ use super::super::certificate_keeper::CertificateChange;
 use super::near::Near;
 use crate::custody::Shard;
 use crate::home::{Home, MemberChange};
+use crate::types::{ChainId, MemberId};
 
 /// Longest line in bytes, with its line end.
 pub(super) const MOST_BYTES: u64 = 4096;
@@ -34,7 +36,7 @@ pub enum ControlRequest {
     /// Make a key with all members. Replies follow until it is there.
     NewKey {
         /// The chain.
-        chain: String,
+        chain: ChainId,
         /// How many of them sign.
         threshold: u16,
     },
@@ -44,15 +46,15 @@ pub enum ControlRequest {
     /// Make new shares of keys with all members. Replies follow until they are in force.
     RenewShares {
         /// The chain; all that have a split key if absent.
-        chain: Option<String>,
+        chain: Option<ChainId>,
         /// How many sign from then on; as before if absent.
         threshold: Option<u16>,
         /// Members that have a share from then on, too.
         #[serde(default)]
-        with: Vec<u16>,
+        with: BTreeSet<MemberId>,
         /// Members that have no share from then on.
         #[serde(default)]
-        without: Vec<u16>,
+        without: BTreeSet<MemberId>,
     },
     /// Transfer leadership, finish, and end the process. The connection stays open until then.
     Drain {

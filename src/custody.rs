@@ -21,12 +21,14 @@ mod ceremony;
 mod error;
 mod holders;
 mod member;
+mod secret;
 
 pub use adopt::{Adoption, PublicShard, Shard};
 pub use call::{Bytes, Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use error::CustodyError;
 pub use holders::Wish;
 pub use member::{Local, Member, Peers, Vault};
+pub use secret::{Secret, SecretJson};
 
 #[cfg(test)]
 mod tests;

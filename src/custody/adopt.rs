@@ -7,22 +7,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
-use zeroize::Zeroizing;
 
 use super::call::Bytes;
 use super::error::CustodyError;
-use crate::frost::{FrostError, SigningShare, VerifyingKey, VerifyingShare, threshold_of};
+use super::secret::Secret;
+use crate::frost::{SigningShare, VerifyingKey, VerifyingShare, threshold_of};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold};
 
 /// A shard as its operator brings it.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Shard {
     chain: ChainId,
     /// The member with this number has to take it.
     member: MemberId,
-    /// The secret.
-    share: Bytes,
+    share: Secret,
     public: PublicShard,
 }
 
@@ -72,18 +71,17 @@ impl Shard {
             threshold,
             last_signed,
         };
-        let (chain, share) = (chain.clone(), Bytes(share.to_bytes().to_vec()));
+        let (chain, share) = (chain.clone(), Secret::new(&share.to_bytes()));
         Self { chain, member, share, public }
     }
 
     /// Of which chain, and what is kept of it.
     pub(super) fn open(self, me: MemberId) -> Result<(ChainId, KeptShard), CustodyError> {
-        let (bytes, of) = (Zeroizing::new(self.share.0), self.member);
+        let of = self.member;
         if of != me {
             return Err(CustodyError::ShardOf { of, me });
         }
-        let bytes = bytes.as_slice().try_into().map_err(|_| FrostError::ShareNotCanonical)?;
-        let share = SigningShare::from_bytes(bytes)?;
+        let share = SigningShare::from_bytes(self.share.expose())?;
         let verifying_share = Bytes(share.verifying_share().to_bytes().to_vec());
         let public = PublicShard { verifying_share, ..self.public };
         Ok((self.chain, KeptShard { share, public }))

@@ -1,12 +1,12 @@
 //! What members ask each other while they make shares, as JSON.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
 use super::adopt::PublicShard;
 use super::error::CustodyError;
+use super::secret::Secret;
 use crate::types::{ChainId, ClusterKey, MemberId, PublicKey, SetupHash, Threshold};
 
 /// A question of one member to another, or to itself.
@@ -146,7 +146,7 @@ pub struct Proposal {
 }
 
 /// The answer to a [`Call`].
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum CallReply {
     /// Why not.
@@ -160,7 +160,7 @@ pub enum CallReply {
     /// To [`Call::Agree`]: the hash of all dealings.
     Agreed(Bytes),
     /// To [`Call::Part`].
-    Part(Bytes),
+    Part(Secret),
     /// To [`Call::Store`].
     Stored(Generation),
     /// To [`Call::Marks`]: its record, if there is one.
@@ -205,8 +205,8 @@ pub struct Generation {
     pub setup: SetupHash,
 }
 
-/// Bytes, as hexadecimal text. They may be secret, so they are not printed.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+/// Public bytes, as hexadecimal text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Bytes(pub Vec<u8>);
 
@@ -221,12 +221,6 @@ impl TryFrom<String> for Bytes {
 
     fn try_from(text: String) -> Result<Self, Self::Error> {
         hex::decode(text).map(Self)
-    }
-}
-
-impl fmt::Debug for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} bytes", self.0.len())
     }
 }
 

@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use getrandom::SysRng;
 use sha2::{Digest as _, Sha256};
-use zeroize::Zeroizing;
 
 use super::adopt::split_elsewhere;
 use super::call::{Bytes, Proposal};
 use super::error::CustodyError;
 use super::holders::Holders;
+use super::secret::Secret;
 use crate::frost::dkg::{Dealing, DkgError, DkgFault, Plan, SharePart, Transcript};
 use crate::frost::{SigningShare, VerifyingKey, VerifyingShare};
 use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
@@ -114,25 +114,24 @@ impl Ceremony {
         &self,
         member: MemberId,
         transcript: &Bytes,
-    ) -> Result<Zeroizing<[u8; 32]>, CustodyError> {
+    ) -> Result<Secret, CustodyError> {
         if self.agreed()?.0 != *transcript {
             return Err(CustodyError::DifferentDealings);
         }
         let parts = self.dealt.as_ref().map(|(_, parts)| parts);
         let part = parts.and_then(|parts| parts.get(&member));
-        Ok(part.ok_or(DkgError::NotADealer(self.me))?.to_bytes())
+        Ok(Secret::new(&part.ok_or(DkgError::NotADealer(self.me))?.to_bytes()))
     }
 
     /// Adds up the parts of all dealers: the key as the member list will have it, and this member's share.
     pub(super) fn finish(
         &self,
-        parts: &BTreeMap<MemberId, Zeroizing<Vec<u8>>>,
+        parts: &BTreeMap<MemberId, Secret>,
     ) -> Result<(ClusterKey, SigningShare), CustodyError> {
         let transcript = self.transcript.as_ref().ok_or(CustodyError::NoSuchRun)?;
         let (mut decoded, mut culprits) = (BTreeMap::new(), BTreeMap::new());
-        for (&dealer, bytes) in parts {
-            let part = bytes.as_slice().try_into().ok();
-            match part.and_then(|part| SharePart::from_bytes(part).ok()) {
+        for (&dealer, part) in parts {
+            match SharePart::from_bytes(part.expose()).ok() {
                 Some(part) => drop(decoded.insert(dealer, part)),
                 None => drop(culprits.insert(dealer, DkgFault::Part)),
             }

@@ -8,7 +8,6 @@ use std::future::{Future, ready};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
-use zeroize::Zeroizing;
 
 use super::adopt::KeptShard;
 use super::call::{Bytes, Call, CallReply, Generation, Holding, Proposal, SplitKey};
@@ -170,9 +169,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 self.run(&run, |ceremony| ceremony.agree(&dealings)).map(CallReply::Agreed)
             }
             Call::Store { run } => self.store(&run).await.map(CallReply::Stored),
-            Call::Part { run, transcript } => self
-                .run(&run, |ceremony| ceremony.part(from, &transcript))
-                .map(|part| CallReply::Part(Bytes(part.to_vec()))),
+            Call::Part { run, transcript } => {
+                self.run(&run, |ceremony| ceremony.part(from, &transcript)).map(CallReply::Part)
+            }
             Call::Use { chain, generation, serial, key } => {
                 self.put_in_force(&chain, generation, serial, key).await.map(done)
             }
@@ -386,7 +385,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let call = Call::Part { run: run.clone(), transcript: transcript.clone() };
         let replies = self.ask_others(dealers.iter().copied(), &call).await;
         let mut parts = answers_of_all(replies, |reply| match reply {
-            CallReply::Part(part) => Ok(Zeroizing::new(part.0)),
+            CallReply::Part(part) => Ok(part),
             other => Err(other),
         })?;
         let (chain, holders) =
@@ -394,8 +393,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         self.check_settled(&chain, &holders).await?;
         let (last_signed, (key, share)) = self.run(run, |ceremony| {
             if dealers.contains(&self.me) {
-                let own = ceremony.part(self.me, &transcript)?;
-                parts.insert(self.me, Zeroizing::new(own.to_vec()));
+                parts.insert(self.me, ceremony.part(self.me, &transcript)?);
             }
             Ok((ceremony.last_signed, ceremony.finish(&parts)?))
         })?;

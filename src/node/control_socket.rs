@@ -14,12 +14,13 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{UnixListener, UnixStream};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
+use zeroize::Zeroizing;
 
 use self::line::{ANSWERING, MOST_BYTES, to_line};
 use self::near::Near;
@@ -95,7 +96,7 @@ impl DrainCalls {
         self.taken.extend(std::iter::from_fn(|| self.queue.try_recv().ok()));
         for call in &mut self.taken {
             // The client may have left.
-            let _ = call.write_all(&to_line(&ControlReply::Drained));
+            let _ = call.write_all(to_line(&ControlReply::Drained).as_ref());
         }
     }
 }
@@ -163,7 +164,7 @@ async fn serve_one(mut stream: UnixStream, handler: ControlHandler) {
         Err(_) => ControlReply::Unfit { why: format!("no request within {PASSING:?}") },
     };
     // The client may have left.
-    let _ = timeout(PASSING, stream.write_all(&to_line(&reply))).await;
+    let _ = timeout(PASSING, stream.write_all(to_line(&reply).as_ref())).await;
     if matches!(reply, ControlReply::Draining { .. })
         && let Ok(stream) = stream.into_std()
     {
@@ -172,14 +173,19 @@ async fn serve_one(mut stream: UnixStream, handler: ControlHandler) {
     }
 }
 
-async fn read_line(stream: &mut UnixStream) -> io::Result<Vec<u8>> {
-    let mut line = Vec::new();
-    BufReader::new(stream.take(MOST_BYTES)).read_until(b'\n', &mut line).await?;
-    if line.last() != Some(&b'\n') {
-        let why = format!("a request is one line of at most {MOST_BYTES} bytes");
-        return Err(io::Error::other(why));
+/// A request may hold a shard: it is read into one buffer that never grows, and is wiped.
+async fn read_line(stream: &mut UnixStream) -> io::Result<Zeroizing<Vec<u8>>> {
+    let mut line = Zeroizing::new(Vec::with_capacity(MOST_BYTES));
+    loop {
+        if let Some(end) = line.iter().position(|byte| *byte == b'\n') {
+            line.truncate(end);
+            return Ok(line);
+        }
+        if line.len() >= MOST_BYTES || stream.read_buf(&mut *line).await? == 0 {
+            let why = format!("a request is one line of at most {MOST_BYTES} bytes");
+            return Err(io::Error::other(why));
+        }
     }
-    Ok(line)
 }
 
 impl ControlHandler {
@@ -222,7 +228,7 @@ impl ControlHandler {
             tokio::select! {
                 biased;
                 Some(reply) = queue.recv() => {
-                    let _ = timeout(PASSING, stream.write_all(&to_line(&reply))).await;
+                    let _ = timeout(PASSING, stream.write_all(to_line(&reply).as_ref())).await;
                 }
                 ended = &mut made => return match ended {
                     Ok(Ok(())) => ControlReply::Finished,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use prost::Message as _;
+use prost::bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
 
@@ -67,12 +68,12 @@ impl RaftHandler for Incoming {
 
     /// Answers with no bytes, which is no reply, while this node starts or stops. What was begun goes on
     /// if the caller leaves.
-    async fn make_shares(&self, from: MemberId, call: Vec<u8>) -> Vec<u8> {
-        let Some((maker, turn)) = self.shares.turn().await else { return Vec::new() };
+    async fn make_shares(&self, from: MemberId, call: Vec<u8>) -> Bytes {
+        let Some((maker, turn)) = self.shares.turn().await else { return Bytes::new() };
         let made = self.background.spawn(async move {
             let reply = share_calls::answer(&maker, from, &call).await;
             drop(turn);
-            reply
+            Bytes::from_owner(reply)
         });
         made.await.unwrap_or_default()
     }

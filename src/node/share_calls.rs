@@ -9,7 +9,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::event::{EngineStatus, Event};
 use super::share_maker::{STOPPING, ShareMaker};
-use crate::custody::{Call, CallReply, Peers};
+use crate::custody::{Call, CallReply, Peers, SecretJson};
 use crate::peer::{RaftCallError, RaftChannels};
 use crate::signing::Snapshot;
 use crate::types::{Incarnation, MemberId};
@@ -105,7 +105,7 @@ impl Peers for OtherMembers {
 }
 
 /// Answers one step of another member.
-pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> Vec<u8> {
+pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> SecretJson {
     let opened = match serde_json::from_slice::<Envelope<Call>>(call) {
         Ok(envelope) => {
             let status = maker.vault().status().await;
@@ -117,8 +117,7 @@ pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> V
         Ok(call) => maker.answer(from, call).await,
         Err(why) => CallReply::Refused(why),
     };
-    // Numbers and texts can always be encoded.
-    serde_json::to_vec(&reply).unwrap_or_default()
+    SecretJson::of(&reply, b"")
 }
 
 /// What the engine knows now.

@@ -6,6 +6,7 @@ use std::future::Future;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
+use prost::bytes::Bytes;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Status};
 
@@ -29,8 +30,8 @@ pub trait RaftHandler: Clone + Send + Sync + 'static {
     /// Answers a question about the history of votes.
     fn remembered(&self, question: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
 
-    /// Does one step of making shares, for `from`.
-    fn make_shares(&self, from: MemberId, call: Vec<u8>) -> impl Future<Output = Vec<u8>> + Send;
+    /// Does one step of making shares, for `from`. The reply may be secret, so nothing here copies it.
+    fn make_shares(&self, from: MemberId, call: Vec<u8>) -> impl Future<Output = Bytes> + Send;
 }
 
 /// Calls Raft at the other members. Cheap to clone.
@@ -120,7 +121,7 @@ impl RaftChannels {
         deadline: Duration,
     ) -> Result<Vec<u8>, RaftCallError> {
         let (mut client, request) = self.request(to, payload, deadline)?;
-        answer(to, deadline, client.raft(request)).await
+        answer(to, deadline, client.raft(request)).await.map(Vec::from)
     }
 
     /// Asks one member what it remembers of its newest votes.
@@ -134,7 +135,7 @@ impl RaftChannels {
         deadline: Duration,
     ) -> Result<Vec<u8>, RaftCallError> {
         let (mut client, request) = self.request(to, question, deadline)?;
-        answer(to, deadline, client.history(request)).await
+        answer(to, deadline, client.history(request)).await.map(Vec::from)
     }
 
     /// Asks one member to do its step of making shares.
@@ -146,7 +147,7 @@ impl RaftChannels {
         to: MemberId,
         call: Vec<u8>,
         deadline: Duration,
-    ) -> Result<Vec<u8>, RaftCallError> {
+    ) -> Result<Bytes, RaftCallError> {
         let (mut client, request) = self.request(to, call, deadline)?;
         answer(to, deadline, client.custody(request)).await
     }
@@ -194,7 +195,7 @@ async fn answer(
     to: MemberId,
     deadline: Duration,
     call: impl Future<Output = Result<Response<RaftReply>, Status>>,
-) -> Result<Vec<u8>, RaftCallError> {
+) -> Result<Bytes, RaftCallError> {
     match tokio::time::timeout(deadline, call).await {
         Ok(Ok(reply)) => Ok(reply.into_inner().payload),
         Ok(Err(status)) => Err(match status.code() {

@@ -152,13 +152,13 @@ impl<H: RaftHandler> Peer for PeerService<H> {
 
     async fn raft(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
         let (from, call) = self.same_cluster(request)?;
-        let payload = self.raft.handle(from, call).await;
+        let payload = self.raft.handle(from, call).await.into();
         Ok(Response::new(RaftReply { payload }))
     }
 
     async fn history(&self, request: Request<RaftCall>) -> Result<Response<RaftReply>, Status> {
         let (_, question) = self.same_cluster(request)?;
-        let payload = self.raft.remembered(question).await;
+        let payload = self.raft.remembered(question).await.into();
         Ok(Response::new(RaftReply { payload }))
     }
 

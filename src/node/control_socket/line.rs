@@ -9,19 +9,19 @@ use serde::{Deserialize, Serialize};
 
 use super::super::certificate_keeper::CertificateChange;
 use super::near::Near;
-use crate::custody::Shard;
+use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
 use crate::types::{ChainId, MemberId};
 
 /// Longest line in bytes, with its line end.
-pub(super) const MOST_BYTES: u64 = 4096;
+pub(super) const MOST_BYTES: usize = 4096;
 /// How long the node may take for a request. A change of leader takes a second or two.
 pub(super) const ANSWERING: Duration = Duration::from_secs(10);
 /// How long a command waits for the reply: longer than the node may take.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// A request to the running node.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ControlRequest {
     /// Transfer leadership to another member.
@@ -157,7 +157,7 @@ impl NodeCall {
     pub fn begin(home: &Home, request: &ControlRequest) -> io::Result<Self> {
         let mut stream = UnixStream::connect(Near::to(&home.control_socket())?.path())?;
         stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
-        stream.write_all(&to_line(request))?;
+        stream.write_all(to_line(request).as_ref())?;
         Ok(Self { replies: BufReader::new(stream) })
     }
 
@@ -168,7 +168,7 @@ impl NodeCall {
     pub fn next(&mut self, limit: Duration) -> io::Result<Option<ControlReply>> {
         self.replies.get_ref().set_read_timeout(Some(limit))?;
         let mut line = String::new();
-        self.replies.by_ref().take(MOST_BYTES).read_line(&mut line)?;
+        self.replies.by_ref().take(MOST_BYTES as u64).read_line(&mut line)?;
         if line.is_empty() { Ok(None) } else { Ok(Some(serde_json::from_str(&line)?)) }
     }
 }
@@ -182,9 +182,6 @@ pub fn ask_node(home: &Home, request: &ControlRequest) -> io::Result<ControlRepl
     reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
 }
 
-pub(super) fn to_line(message: &impl Serialize) -> Vec<u8> {
-    // Numbers and texts can always be encoded; an empty line would be refused.
-    let mut line = serde_json::to_vec(message).unwrap_or_default();
-    line.push(b'\n');
-    line
+pub(super) fn to_line(message: &impl Serialize) -> SecretJson {
+    SecretJson::of(message, b"\n")
 }

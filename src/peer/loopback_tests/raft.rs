@@ -21,8 +21,8 @@ impl RaftHandler for Echo {
         question
     }
 
-    async fn make_shares(&self, _: MemberId, call: Vec<u8>) -> Vec<u8> {
-        call
+    async fn make_shares(&self, _: MemberId, call: Vec<u8>) -> prost::bytes::Bytes {
+        call.into()
     }
 }
 

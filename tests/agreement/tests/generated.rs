@@ -25,6 +25,8 @@ fn generated_code_is_up_to_date() {
             // they are decoded.
             build = build
                 .bytes(".cosigner.peer.v1.Extension")
+                // A reply may be secret: its owner wipes it.
+                .bytes(".cosigner.peer.v1.RaftReply")
                 .codec_path("crate::peer::wire::codec::Codec");
         }
         build.out_dir(out.path()).compile_fds(files).unwrap();

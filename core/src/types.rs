@@ -13,6 +13,7 @@ mod json;
 mod key;
 mod line_limit;
 mod member;
+mod reader;
 mod refusal;
 mod text;
 mod timestamp;
@@ -29,6 +30,8 @@ pub use key::{Algorithm, KeyId, PublicKey, PublicKeyError, Signature, UnknownAlg
 pub use line_limit::{Line, LineLimit};
 pub use member::{Incarnation, MemberId, MemberIdError, Threshold, ThresholdError, always_meet};
 pub use member::{members_and_verb, name_members};
+#[doc(hidden)]
+pub use reader::Reader;
 pub use refusal::Refusal;
 pub use text::{
     TextError, ValueError, base64_bytes, is_lookalike, plain_json, printable, text_of,

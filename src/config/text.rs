@@ -96,24 +96,8 @@ pub(super) fn key_before(text: &str, offset: usize) -> Option<&str> {
 /// The known key that an unknown one was probably meant to be: at most two letters away.
 #[must_use]
 pub fn nearest<'n>(unknown: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
-    let nearest = known.map(|name| (distance(unknown, name), name)).min();
+    let nearest = known.map(|name| (strsim::levenshtein(unknown, name), name)).min();
     nearest.filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)
-}
-
-/// Levenshtein distance: how many letters to insert, remove or replace.
-fn distance(from: &str, to: &str) -> usize {
-    let mut row: Vec<usize> = (0..=to.chars().count()).collect();
-    for (i, a) in from.chars().enumerate() {
-        let mut left = i + 1;
-        let mut next = vec![left];
-        for (b, pair) in to.chars().zip(row.windows(2)) {
-            let &[diagonal, above] = pair else { break };
-            left = (diagonal + usize::from(a != b)).min(above + 1).min(left + 1);
-            next.push(left);
-        }
-        row = next;
-    }
-    row.last().copied().unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -138,15 +122,6 @@ mod tests {
         }
         let error = toml::from_str::<toml::Table>("a = 1\na = 2").unwrap_err();
         assert_eq!(mistyped(error.message(), "a = 2"), None);
-    }
-
-    #[test]
-    fn counts_letters_to_change() {
-        assert_eq!(distance("listen", "listen"), 0);
-        assert_eq!(distance("listn", "listen"), 1);
-        assert_eq!(distance("kitten", "sitting"), 3);
-        assert_eq!(distance("", "abc"), 3);
-        assert_eq!(distance("abc", ""), 3);
     }
 
     #[test]

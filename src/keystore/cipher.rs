@@ -25,7 +25,6 @@ use sha2::Sha256;
 use zeroize::Zeroizing;
 
 use super::KeystoreError;
-use super::record::Reader;
 use super::share_file::{check_passphrase, stretched};
 use crate::types::text_of;
 

@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use zeroize::Zeroizing;
 
-use super::record::{self, Reader};
+use super::record;
 use super::{HeldShare, Keystore, KeystoreError, SHARES, cluster_key, former_name, not_in_cluster};
 use crate::frost::SigningShare;
 use crate::store::Batch;
-use crate::types::{ChainId, Cluster, ClusterKey, MemberId, SetupHash};
+use crate::types::{ChainId, Cluster, ClusterKey, MemberId, Reader, SetupHash};
 
 /// By chain and hash of the setup.
 const GENERATIONS: &str = "generation";

@@ -7,7 +7,8 @@ use zeroize::Zeroizing;
 
 use crate::frost::SigningShare;
 use crate::types::{
-    Algorithm, CertificatePin, Cluster, ClusterKey, MemberId, PublicKey, SetupHash, Threshold,
+    Algorithm, CertificatePin, Cluster, ClusterKey, MemberId, PublicKey, Reader, SetupHash,
+    Threshold,
 };
 
 use super::HeldShare;
@@ -43,7 +44,7 @@ impl SealedMembers {
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
-        rest.format()?;
+        rest.take().filter(|format| *format == [FORMAT])?;
         let me = rest.member()?;
         let hash = SetupHash(rest.take()?);
         let mut pins = BTreeMap::new();
@@ -102,7 +103,7 @@ impl HeldShare {
     /// Reads what [`seal`] wrote.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
-        rest.format()?;
+        rest.take().filter(|format| *format == [FORMAT])?;
         // I6 holds for what was sealed, too.
         let threshold = Threshold::new(rest.u16()?, rest.u16()?).ok()?;
         let generation = u32::from_be_bytes(rest.take()?);
@@ -135,35 +136,5 @@ impl HeldShare {
             ));
         }
         Ok(())
-    }
-}
-
-/// Reads from the front.
-pub(super) struct Reader<'b>(pub(super) &'b [u8]);
-
-impl<'b> Reader<'b> {
-    pub(super) fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (head, tail) = self.0.split_first_chunk()?;
-        self.0 = tail;
-        Some(*head)
-    }
-
-    pub(super) fn slice(&mut self, length: usize) -> Option<&'b [u8]> {
-        let (head, tail) = self.0.split_at_checked(length)?;
-        self.0 = tail;
-        Some(head)
-    }
-
-    fn format(&mut self) -> Option<()> {
-        let [format] = self.take()?;
-        (format == FORMAT).then_some(())
-    }
-
-    fn u16(&mut self) -> Option<u16> {
-        self.take().map(u16::from_be_bytes)
-    }
-
-    pub(super) fn member(&mut self) -> Option<MemberId> {
-        MemberId::new(self.u16()?.into()).ok()
     }
 }

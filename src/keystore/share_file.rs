@@ -23,8 +23,7 @@ use chacha20poly1305::{ChaCha20Poly1305, Key, Nonce};
 use sha2::{Digest as _, Sha256};
 use zeroize::Zeroizing;
 
-use super::record::Reader;
-use crate::types::{ChainId, MemberId, SetupHash, without_mark};
+use crate::types::{ChainId, MemberId, Reader, SetupHash, without_mark};
 
 const MAGIC: &[u8] = b"cosigner share ";
 const VERSION: &[u8] = b"1\n";

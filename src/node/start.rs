@@ -209,10 +209,17 @@ impl Node {
         }
         let explainer = place.explainer(memory);
         let keepers = place.keepers(&home, &parts, &events)?;
+        let (cluster, network, raft_parts, incarnations) = match place.member {
+            Some(AsMember { cluster, network, channels, state, incarnation_store, .. }) => {
+                let incarnations = (Arc::clone(&network.setup), incarnation_store);
+                (Some(cluster), Some(network), Some((channels, state)), Some(incarnations))
+            }
+            None => Default::default(),
+        };
         let boot_record =
             BootRecordWriter::new(place.boot_record, place.beside, watermarks, parts.handles);
         let (incarnations, boot_record) =
-            keep(place.incarnations, boot_record, &place.options.start, &events, report)?;
+            keep(incarnations, boot_record, &place.options.start, &events, report)?;
         // Not before the boot record there is begun: a start that dies here finds both again.
         places.note(&home);
         // That of a node alone stays locked until this process ends.
@@ -227,14 +234,14 @@ impl Node {
         let threads = Threads { writers: parts.writers, keys: parts.keys, compute, incarnations };
         let thread = EngineThread::new(engine, threads, deferred_work, control.clone());
         let raft_generations = thread.raft_generations();
-        let (cluster, chains, started) = (place.cluster, Arc::new(parts.facts), wall());
+        let (chains, started) = (Arc::new(parts.facts), wall());
         let peer_id = noise_identity.as_ref().map(|it| it.peer_id().to_string());
         let node = Self { me, cluster, chains, control, events, stop, started, explainer, peer_id };
         // Start signing. Everything after this runs beside it, on the background runtime.
         let parts = EngineParts {
             thread,
             events: event_queue,
-            network: place.network,
+            network,
             validators: settings.validators,
             noise_identity,
             signer: Signer { events: node.events.clone(), chains: Arc::clone(&node.chains) },
@@ -244,7 +251,7 @@ impl Node {
         let (signing, ended) = spawn_signing(parts)?;
         // Start Raft, the gRPC service, the health endpoints and the socket for commands.
         let raft_ended =
-            node.spawn_raft(place.raft_parts, state_current, raft_slot, commands, raft_generations);
+            node.spawn_raft(raft_parts, state_current, raft_slot, commands, raft_generations);
         let service = RunningService::start(service, service_listener)?;
         let (control_socket, mut drain_calls) =
             node.serve_operators(&home, ops, &raft, service.as_ref(), keepers, questions)?;
@@ -391,11 +398,17 @@ struct Place {
     boot_record: Option<BootRecord>,
     /// Where the last start of a node alone had its own.
     beside: Option<BootRecord>,
-    /// The others are `None` for a node alone.
-    cluster: Option<watch::Receiver<Arc<Cluster>>>,
-    network: Option<Network>,
-    raft_parts: Option<(RaftChannels, Store)>,
-    incarnations: Option<(Arc<Setup>, IncarnationStore)>,
+    /// `None` for a node alone.
+    member: Option<AsMember>,
+}
+
+/// What only a member of a cluster has.
+struct AsMember {
+    cluster: watch::Receiver<Arc<Cluster>>,
+    network: Network,
+    channels: RaftChannels,
+    state: Store,
+    incarnation_store: IncarnationStore,
     shares: StoredShares,
     /// For the calls of other members.
     share_calls: Arc<ShareCalls>,
@@ -409,7 +422,7 @@ impl Place {
         home: &Home,
     ) -> Result<(), NodeError> {
         let files = &mut self.options.unconfigured_chains;
-        if self.cluster.is_none() {
+        if self.member.is_none() {
             return leave_out(&unserved, home, files);
         }
         Ok(hand_over(&home.watermarks(), &unserved, files, &BTreeSet::new())?)
@@ -417,69 +430,50 @@ impl Place {
 
     /// The member list as it is now.
     fn listed(&self) -> Option<Arc<Cluster>> {
-        self.cluster.as_ref().map(|cluster| cluster.borrow().clone())
+        self.member.as_ref().map(|member| member.cluster.borrow().clone())
     }
 
+    /// Keeps certificates, shares and the member list while this node runs.
     fn keepers(
         &mut self,
         home: &Home,
         parts: &ChainParts,
         events: &UnboundedSender<Event>,
     ) -> Result<Keepers, NodeError> {
-        let certificates = self.keep_certificates(home);
-        let shares = self.keep_shares(home, parts, events)?;
-        let setup = self.network.as_ref().map(|network| Arc::clone(&network.setup));
-        let members = shares.clone().zip(setup);
-        let members = members.map(|(shares, setup)| MemberKeeper::new(shares, setup));
-        Ok(Keepers { certificates, shares, members })
-    }
-
-    /// Makes shares with the other members, in this home. Keys that are being renewed have several generations of
-    /// shares: the engine gets them first of all.
-    fn keep_shares(
-        &mut self,
-        home: &Home,
-        parts: &ChainParts,
-        events: &UnboundedSender<Event>,
-    ) -> Result<Option<Arc<ShareMaker>>, NodeError> {
-        let Some((channels, _)) = &self.raft_parts else { return Ok(None) };
-        let me = self.options.me;
+        let Some(member) = &mut self.member else { return Ok(Keepers::default()) };
+        let (me, setup) = (self.options.me, &member.network.setup);
+        let certificates = CertificateKeeper {
+            home: home.clone(),
+            cluster: member.cluster.clone(),
+            certificates: setup.certificates.clone(),
+            writing: Arc::default(),
+        };
+        tokio::spawn(certificates.clone().follow());
+        // Keys that are being renewed have several generations of shares: the engine gets them first of all.
         for (starting, _) in &parts.starting {
             let key = Arc::clone(&starting.key);
-            let held = self.shares.generations.remove(&key.chain).unwrap_or_default();
+            let held = member.shares.generations.remove(&key.chain).unwrap_or_default();
             let (others, unsettled) =
-                (others_of(me, &key, held)?, self.shares.unsettled.remove(&key.chain));
+                (others_of(me, &key, held)?, member.shares.unsettled.remove(&key.chain));
             if !others.is_empty() || unsettled.is_some() {
                 let input = Input::Generations { key, others, unsettled };
                 let _ = events.send(Event::Input(input));
             }
         }
         let dialects = parts.facts.iter().map(|(chain, facts)| (chain.clone(), facts.dialect));
-        let running = RunningHome { home: home.clone(), cipher: self.shares.cipher.clone() };
+        let running = RunningHome { home: home.clone(), cipher: member.shares.cipher.clone() };
         let vault = HomeVault::new(running, me, dialects.collect(), events.clone());
-        let others = OtherMembers { channels: channels.clone(), events: events.clone() };
+        let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
         let maker = Arc::new(ShareMaker::new(me, others, vault));
-        self.share_calls.begin(Arc::clone(&maker));
-        Ok(Some(maker))
+        member.share_calls.begin(Arc::clone(&maker));
+        let members = Some(MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup)));
+        Ok(Keepers { certificates: Some(certificates), shares: Some(maker), members })
     }
 
     /// Asks all members what they remember.
     fn explainer(&self, memory: Memory) -> Explainer {
-        let others = self.raft_parts.as_ref().map(|(channels, _)| channels.clone());
+        let others = self.member.as_ref().map(|member| member.channels.clone());
         Explainer { me: self.options.me, memory, others }
-    }
-
-    /// Stores what this node accepts as the others' certificates whenever it changes.
-    fn keep_certificates(&self, home: &Home) -> Option<CertificateKeeper> {
-        let (cluster, network) = (self.cluster.clone()?, self.network.as_ref()?);
-        let keeper = CertificateKeeper {
-            home: home.clone(),
-            cluster,
-            certificates: network.setup.certificates.clone(),
-            writing: Arc::default(),
-        };
-        tokio::spawn(keeper.clone().follow());
-        Some(keeper)
     }
 
     fn of(
@@ -540,22 +534,22 @@ impl Place {
             cluster,
             hello,
         });
-        let outgoing = RaftChannels::new(Arc::clone(&setup))?;
+        let channels = RaftChannels::new(Arc::clone(&setup))?;
         let (background, memory) = (Handle::current(), memory.clone());
         let share_calls = Arc::<ShareCalls>::default();
         let shares = Arc::clone(&share_calls);
         let incoming = Incoming { raft: raft.clone(), background, memory, shares };
-        Ok(Self {
-            options,
-            boot_record: found.boot_record,
-            beside: None,
-            cluster: Some(listed),
-            network: Some(Network { setup: Arc::clone(&setup), listener, incoming }),
-            raft_parts: Some((outgoing, state)),
-            incarnations: Some((setup, incarnation_store)),
+        let network = Network { setup, listener, incoming };
+        let member = AsMember {
+            cluster: listed,
+            network,
+            channels,
+            state,
+            incarnation_store,
             shares: stored_shares,
             share_calls,
-        })
+        };
+        Ok(Self { options, boot_record: found.boot_record, beside: None, member: Some(member) })
     }
 
     /// A node alone is a cluster of one.
@@ -579,17 +573,7 @@ impl Place {
             session_base: SysRng.try_next_u64()?,
             replica: replica(raft.clone()),
         };
-        Ok(Self {
-            options,
-            boot_record: found.boot_record,
-            beside: found.earlier,
-            cluster: None,
-            network: None,
-            raft_parts: None,
-            incarnations: None,
-            shares: StoredShares::default(),
-            share_calls: Arc::default(),
-        })
+        Ok(Self { options, boot_record: found.boot_record, beside: found.earlier, member: None })
     }
 }
 

@@ -30,7 +30,7 @@ use sha2::{Digest as _, Sha256};
 use super::fault::Fault;
 use super::rule::{Elsewhere, Mark, Record};
 use crate::privval::{parse_sign_bytes, sign_bytes};
-use crate::types::{ChainId, Height, Hrs, KeyId, Round, Step, UnixMillis};
+use crate::types::{ChainId, Height, Hrs, KeyId, Reader, Round, Step, UnixMillis};
 
 /// Length of a slot in bytes; a file is two of them.
 pub const SLOT_BYTES: usize = 4096;
@@ -110,17 +110,17 @@ pub(super) fn decode(slot: &[u8]) -> Result<Stored, Unreadable> {
     }
     let (record_bytes, ceiling) =
         body_bytes.split_at_checked(RECORD_BYTES).ok_or(Unreadable::Damaged)?;
-    let mut cursor = Cursor(record_bytes);
-    if cursor.take() != Some(MAGIC) {
+    let mut rest = Reader(record_bytes);
+    if rest.take() != Some(MAGIC) {
         return Err(Unreadable::Damaged);
     }
-    match cursor.take().map(u16::from_be_bytes) {
+    match rest.u16() {
         Some(VERSION) => {}
         Some(other) => return Err(Unreadable::Version(other)),
         None => return Err(Unreadable::Damaged),
     }
-    let mut stored = cursor.stored().ok_or(Unreadable::Damaged)?;
-    let ceiling = Cursor(ceiling).ceiling().ok_or(Unreadable::Damaged)?;
+    let mut stored = read_stored(rest).ok_or(Unreadable::Damaged)?;
+    let ceiling = read_ceiling(Reader(ceiling)).ok_or(Unreadable::Damaged)?;
     stored.record = with_limits(stored.record, ceiling);
     match body(&stored) {
         Ok(again) if again == body_bytes => Ok(stored),
@@ -188,60 +188,43 @@ fn body(stored: &Stored) -> Result<Vec<u8>, Fault> {
     Ok(body)
 }
 
-/// Reads fields of fixed length from the front of a slot.
-struct Cursor<'a>(&'a [u8]);
+/// Reads everything after the version.
+fn read_stored(mut rest: Reader<'_>) -> Option<Stored> {
+    let [kind, chain_length] = rest.take()?;
+    let lowest = u32::from_be_bytes(rest.take()?);
+    let seq = u64::from_be_bytes(rest.take()?);
+    let key = KeyId::from_bytes(rest.take()?);
+    let chain = rest.slice(CHAIN_BYTES)?.split_at_checked(usize::from(chain_length))?.0;
+    let chain = ChainId::new(std::str::from_utf8(chain).ok()?).ok()?;
+    let [step, _zero] = rest.take()?;
+    let round = i32::from_be_bytes(rest.take()?);
+    let height = i64::from_be_bytes(rest.take()?);
+    let at = UnixMillis(u64::from_be_bytes(rest.take()?));
+    let credit = u64::from_be_bytes(rest.take()?);
+    let length = u16::from_be_bytes(rest.take()?);
+    let bytes = rest.slice(usize::from(length))?;
+    let mark = match kind {
+        NEVER_SIGNED => None,
+        BYTES_UNKNOWN => Some(Mark::bytes_unknown(Hrs {
+            height: Height::new(height).ok()?,
+            round: Round::new(round).ok()?,
+            step: Step::from_number(i64::from(step)).ok()?,
+        })),
+        SIGNED => Some(Mark::signed(parse_sign_bytes(bytes).ok()?.1)),
+        _ => return None,
+    };
+    Some(Stored {
+        chain,
+        key,
+        seq,
+        record: Record::from_parts(mark, at, credit).with_lowest(lowest),
+    })
+}
 
-impl<'a> Cursor<'a> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (taken, rest) = self.0.split_first_chunk::<N>()?;
-        self.0 = rest;
-        Some(*taken)
-    }
-
-    fn take_slice(&mut self, length: usize) -> Option<&'a [u8]> {
-        let (taken, rest) = self.0.split_at_checked(length)?;
-        self.0 = rest;
-        Some(taken)
-    }
-
-    /// Reads everything after the version.
-    fn stored(&mut self) -> Option<Stored> {
-        let [kind, chain_length] = self.take()?;
-        let lowest = u32::from_be_bytes(self.take()?);
-        let seq = u64::from_be_bytes(self.take()?);
-        let key = KeyId::from_bytes(self.take()?);
-        let chain = self.take_slice(CHAIN_BYTES)?.split_at_checked(usize::from(chain_length))?.0;
-        let chain = ChainId::new(std::str::from_utf8(chain).ok()?).ok()?;
-        let [step, _zero] = self.take()?;
-        let round = i32::from_be_bytes(self.take()?);
-        let height = i64::from_be_bytes(self.take()?);
-        let at = UnixMillis(u64::from_be_bytes(self.take()?));
-        let credit = u64::from_be_bytes(self.take()?);
-        let length = u16::from_be_bytes(self.take()?);
-        let bytes = self.take_slice(usize::from(length))?;
-        let mark = match kind {
-            NEVER_SIGNED => None,
-            BYTES_UNKNOWN => Some(Mark::bytes_unknown(Hrs {
-                height: Height::new(height).ok()?,
-                round: Round::new(round).ok()?,
-                step: Step::from_number(i64::from(step)).ok()?,
-            })),
-            SIGNED => Some(Mark::signed(parse_sign_bytes(bytes).ok()?.1)),
-            _ => return None,
-        };
-        Some(Stored {
-            chain,
-            key,
-            seq,
-            record: Record::from_parts(mark, at, credit).with_lowest(lowest),
-        })
-    }
-
-    fn ceiling(&mut self) -> Option<Option<Height>> {
-        match i64::from_be_bytes(self.take()?) {
-            0 => Some(None),
-            height => Some(Some(Height::new(height).ok()?)),
-        }
+fn read_ceiling(mut rest: Reader<'_>) -> Option<Option<Height>> {
+    match i64::from_be_bytes(rest.take()?) {
+        0 => Some(None),
+        height => Some(Some(Height::new(height).ok()?)),
     }
 }
 

@@ -20,7 +20,6 @@ mod leader;
 mod localnet;
 mod man;
 mod member;
-mod new_file;
 mod overrides;
 mod peer_id;
 mod provision;

@@ -8,7 +8,6 @@ mod cluster;
 mod comet;
 mod failover;
 pub mod node;
-mod ports;
 mod process;
 mod throwaway;
 
@@ -24,8 +23,7 @@ use self::node::Node;
 use self::node::drive::{Plan, Summary, drive};
 use self::process::failed;
 
-pub use ports::free_port;
-pub use throwaway::write_throwaway_key;
+pub use throwaway::{free_port, write_throwaway_key};
 
 /// The chain of the throwaway key.
 const CHAIN: &str = "localnet-1";

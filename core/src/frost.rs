@@ -35,7 +35,6 @@
 //! ```
 
 mod aggregate;
-mod combine;
 pub mod deal;
 pub mod dkg;
 mod error;
@@ -43,18 +42,16 @@ mod hash;
 mod key;
 mod lagrange;
 mod nonce;
-mod polynomial;
 mod sign;
 #[cfg(test)]
 mod tests;
 mod vsss;
 
 pub use aggregate::SigningPackage;
-pub use combine::combine;
 pub use error::{FrostError, PointFault, PointKind};
 pub use key::{SigningShare, VerifyingKey, VerifyingShare};
+pub use lagrange::{combine, threshold_of};
 pub use nonce::{HedgeSecret, NonceCommitment, Nonces, commit};
-pub use polynomial::threshold_of;
 pub use sign::sign;
 
 /// A nonce commitment as it travels: an eighth of the hiding and an eighth of the binding commitment, two

@@ -212,6 +212,17 @@ mod tests {
     }
 
     #[test]
+    fn what_cannot_be_replaced_stays_and_nothing_is_left_beside_it() {
+        let root = tempfile::tempdir().unwrap();
+        let path = root.path().join("directory");
+        fs::create_dir(&path).unwrap();
+        fs::write(path.join("inside"), "x").unwrap();
+        replace(&path, b"new").unwrap_err();
+        assert!(path.join("inside").exists());
+        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
+    }
+
+    #[test]
     fn a_file_that_others_could_use_is_replaced_by_a_private_one() {
         let root = tempfile::tempdir().unwrap();
         let path = root.path().join("file");

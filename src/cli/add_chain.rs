@@ -6,7 +6,6 @@
 
 mod home;
 mod lists;
-mod replace;
 
 pub(super) use home::{Addition, Change, Floor, TakenHome};
 pub(super) use lists::extended;

@@ -26,7 +26,7 @@ use zeroize::Zeroizing;
 
 use super::KeystoreError;
 use super::share_file::{check_passphrase, stretched};
-use crate::types::text_of;
+use crate::types::{Reader, text_of};
 
 const HEAD_FORMAT: u8 = 1;
 /// No record in clear begins with it, so a program that knows no encryption takes none for one.

@@ -14,8 +14,8 @@ use tempfile::TempDir;
 
 use crate::ops::{self, Status};
 
-use super::ports::free_address;
 use super::process::{LOOK, complete, ended, failed, last_lines, start, temporary, wait_for};
+use super::throwaway::free_address;
 use super::{CHAIN, write_throwaway_key};
 
 /// How long an election may take.

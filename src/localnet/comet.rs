@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use crate::ops;
 
 use super::block::Row;
-use super::ports::free_address;
 use super::process::{complete, ended, failed, last_lines, start, temporary, wait_for};
+use super::throwaway::free_address;
 use super::{CHAIN, PATIENCE};
 
 /// `BlockIDFlag` of a validator that signed the block.

@@ -12,7 +12,6 @@ mod faults;
 pub(crate) mod hindrance;
 mod io;
 mod isolation;
-mod misfits;
 mod nonces;
 mod reports;
 
@@ -49,8 +48,8 @@ use cosigner_core::participant::{Caller, Evidence};
 use cosigner_core::state_current::Start;
 use faults::Faults;
 use isolation::Isolation;
-use misfits::Misfits;
 use nonces::NonceSupply;
+use reports::Misfits;
 
 pub(crate) use context::Context;
 pub use io::{

@@ -1,10 +1,15 @@
-//! Lagrange coefficients at zero (RFC 9591 §4.2, `derive_interpolating_value`).
+//! Interpolation at zero: Lagrange coefficients (RFC 9591 §4.2, `derive_interpolating_value`), the threshold of public shares, and a
+//! key from its shares, on a machine that is trusted with it.
 
+use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
+use curve25519_dalek::edwards::EdwardsPoint;
 use curve25519_dalek::scalar::Scalar;
+use zeroize::Zeroizing;
 
-use crate::types::MemberId;
+use super::{SigningShare, VerifyingKey, VerifyingShare};
+use crate::types::{MemberId, PublicKey};
 
 /// The inverses of 1 to 14. Two ids differ by no more, so signing never waits for an inversion,
 /// which would cost as much as a third of a share.
@@ -35,6 +40,43 @@ pub(super) fn coefficient<'a>(
 fn inverse(difference: u16) -> Scalar {
     let known = difference.checked_sub(1).and_then(|index| INVERSES.get(usize::from(index)));
     known.copied().unwrap_or_else(|| Scalar::from(difference).invert())
+}
+
+/// How many of these shares sign together: t if all of them lie on one polynomial of degree t − 1, which
+/// is the key at zero. `None` if they are not all shares of this key.
+#[must_use]
+pub fn threshold_of(
+    key: &VerifyingKey,
+    shares: &BTreeMap<MemberId, VerifyingShare>,
+) -> Option<u16> {
+    let members: Vec<MemberId> = shares.keys().copied().collect();
+    let gives_key = |signers: &[MemberId]| {
+        let weighted = signers.iter().filter_map(|member| {
+            Some(shares.get(member)?.point() * coefficient(*member, signers.iter()))
+        });
+        weighted.sum::<EdwardsPoint>().compress().as_bytes() == key.as_bytes()
+    };
+    // The first t give the key, and no fewer: so their polynomial has exactly the degree t − 1.
+    let t = (1..=members.len()).find(|&t| members.get(..t).is_some_and(gives_key))?;
+    let (first, others) = members.split_at_checked(t)?;
+    // The key and all but one of them determine it. Each other share gives the key with these only if it lies there.
+    let (_, fixed) = first.split_first()?;
+    let is_there = |other: &MemberId| gives_key(&[fixed, &[*other]].concat());
+    if others.iter().all(is_there) { u16::try_from(t).ok() } else { None }
+}
+
+/// Puts the scalar of a key together, 32 bytes, little-endian. `None` if these shares are too few,
+/// or not all of this key.
+#[must_use]
+pub fn combine(
+    shares: &BTreeMap<MemberId, SigningShare>,
+    key: &PublicKey,
+) -> Option<Zeroizing<[u8; 32]>> {
+    let weighted =
+        shares.iter().map(|(member, share)| share.scalar() * coefficient(*member, shares.keys()));
+    let scalar = Zeroizing::new(weighted.sum::<Scalar>());
+    let public = EdwardsPoint::mul_base(&scalar).compress();
+    (public.as_bytes() == key.as_bytes()).then(|| Zeroizing::new(scalar.to_bytes()))
 }
 
 #[cfg(test)]

@@ -4,13 +4,9 @@
 //! refused, because it could matter. A file cannot be taken for that of another program where this
 //! would lower its step: tmkms counts steps from 0 and writes its round as a string.
 
-mod cometbft;
-mod cometkms;
-mod horcrux;
+mod formats;
 #[cfg(test)]
 mod tests;
-mod text;
-mod tmkms;
 
 use std::fmt;
 
@@ -138,12 +134,12 @@ pub fn read_state(
     verify: Verify<'_>,
 ) -> Result<Option<Mark>, ImportError> {
     // The file of a share has only a signature share, which cannot be verified with the public key.
-    let of_key = dialect != Dialect::Horcrux || horcrux::holds_signature_of_key(name)?;
+    let of_key = dialect != Dialect::Horcrux || formats::holds_signature_of_key(name)?;
     let state = match dialect {
-        Dialect::CometBft | Dialect::Kms => parse::<cometbft::File>(dialect, json)?.state(),
-        Dialect::CometKms => parse::<cometkms::File>(dialect, json)?.state(),
-        Dialect::Tmkms => parse::<tmkms::File>(dialect, json)?.state(),
-        Dialect::Horcrux => parse::<horcrux::File>(dialect, json)?.state(),
+        Dialect::CometBft | Dialect::Kms => parse::<formats::CometBftFile>(dialect, json)?.state(),
+        Dialect::CometKms => parse::<formats::CometKmsFile>(dialect, json)?.state(),
+        Dialect::Tmkms => parse::<formats::TmkmsFile>(dialect, json)?.state(),
+        Dialect::Horcrux => parse::<formats::HorcruxFile>(dialect, json)?.state(),
     };
     state?.mark(chain, of_key.then_some(verify))
 }

@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::lists::{check_free, takes_over};
-use super::replace::replace;
 use crate::cli::Failure;
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
 use crate::frost::SigningShare;
@@ -297,13 +296,15 @@ impl Change<'_> {
     /// `cluster.toml`, after the share.
     pub(super) fn write_list(&self) -> Result<(), Failure> {
         let Some(text) = &self.list else { return Ok(()) };
-        replace(&self.home.home.cluster_toml(), text.as_bytes())
+        let path = self.home.home.cluster_toml();
+        crate::fs::replace(&path, text.as_bytes()).map_err(Failure::could_not("write", &path))
     }
 
     /// `cosigner.toml`, last: with it the node serves the chain.
     pub(super) fn write_settings(&self) -> Result<(), Failure> {
         let Some(text) = &self.settings else { return Ok(()) };
-        replace(&self.home.home.cosigner_toml(), text.as_bytes())
+        let path = self.home.home.cosigner_toml();
+        crate::fs::replace(&path, text.as_bytes()).map_err(Failure::could_not("write", &path))
     }
 
     /// The home in a report.

@@ -14,7 +14,7 @@ use crate::watermark::{Elsewhere, Mark, Record, WatermarkFile, peek, to_cometbft
 use super::{is_floor, key_of, refused, verifies, words, writing};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
-use crate::cli::new_file::write_new;
+use crate::fs::write_new;
 
 /// Write the watermark as CometBFT's `priv_validator_state.json`
 ///

@@ -7,7 +7,7 @@ use std::time::Instant;
 
 use super::faults::{Faults, of_answer, of_raw_answer};
 use super::hindrance::Hindrance;
-use super::misfits::Misfits;
+use super::reports::Misfits;
 use super::{Cause, Effect, PeerSnapshot, Replica};
 use crate::backend::KeyFault;
 use crate::protocol::{LinkId, Message, Misbehaviour, Report, SignedIncarnation};

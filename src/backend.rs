@@ -54,15 +54,10 @@ pub trait WholeKey: Send {
     fn public_key(&self) -> &PublicKey;
 
     /// Signs every message of the permit, or nothing. The caller verifies the signatures (I5).
-    ///
-    /// # Errors
-    /// [`KeyFault`]; the next call tries to recover.
+    /// Fails with [`KeyFault`]; the next call tries to recover.
     fn sign(&mut self, permit: Permit<'_>) -> Result<Signatures, KeyFault>;
 
     /// Checks whether the key can sign now. Tries to recover if it could not before.
-    ///
-    /// # Errors
-    /// [`KeyFault`] with the reason.
     fn health(&mut self) -> Result<(), KeyFault>;
 
     /// The longest message that it signs, in bytes; `None` if there is no limit.

@@ -2,7 +2,6 @@
 
 use std::time::{Duration, Instant};
 
-/// How long the pauses are.
 #[derive(Clone, Copy, Debug)]
 pub struct Pauses {
     pub first: Duration,

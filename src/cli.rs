@@ -121,7 +121,6 @@ enum ConfigCommand {
 const LAST_LINES: Duration = Duration::from_secs(1);
 
 /// Reads the command line, runs the command, and says how it ended.
-#[must_use]
 pub fn main() -> ExitCode {
     hide_memory();
     // Whatever this process makes, sled's files too, is for its owner alone.
@@ -173,7 +172,6 @@ fn shortened(message: String) -> String {
 
 /// The program with all its commands and flags, each with its full name: for pages and completions.
 #[doc(hidden)]
-#[must_use]
 pub fn program() -> clap::Command {
     let mut program = Cli::command().disable_help_subcommand(true);
     program.build();

@@ -27,14 +27,11 @@ pub enum Level {
     Ok,
 }
 
-/// What one check has found.
 #[derive(Clone, Debug, Serialize)]
 pub struct Finding {
-    /// How bad it is.
     pub level: Level,
     /// What was checked, a word for scripts.
     pub check: &'static str,
-    /// What was found.
     pub text: String,
     /// What to do; absent if nothing has to be done.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -42,12 +39,10 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// All is well.
     pub fn ok(check: &'static str, text: impl Into<String>) -> Self {
         Self { level: Level::Ok, check, text: text.into(), remedy: None }
     }
 
-    /// Something to look after.
     pub fn warning(
         check: &'static str,
         text: impl Into<String>,
@@ -56,7 +51,6 @@ impl Finding {
         Self { level: Level::Warning, check, text: text.into(), remedy: Some(remedy.into()) }
     }
 
-    /// Something to put right now.
     pub fn problem(
         check: &'static str,
         text: impl Into<String>,

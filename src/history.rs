@@ -35,7 +35,6 @@ pub struct History {
     blocks: Arc<BTreeMap<ChainId, Mutex<Blocks>>>,
 }
 
-/// What is kept of one chain.
 #[derive(Debug, Default)]
 struct Kept {
     all: Ring,
@@ -49,7 +48,6 @@ struct Kept {
 /// What outlives a restart.
 #[derive(Clone, PartialEq, prost::Message)]
 struct Stored {
-    /// All that is kept of each chain.
     #[prost(message, repeated, tag = "1")]
     chains: Vec<StoredChain>,
     /// Whether that was all when the process ended.
@@ -71,16 +69,12 @@ struct StoredChain {
     blocks: Blocks,
 }
 
-/// What another member asks for.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Question {
-    /// The chain.
     #[prost(string, tag = "1")]
     pub chain: String,
-    /// The first height.
     #[prost(int64, tag = "2")]
     pub from: i64,
-    /// The last height.
     #[prost(int64, tag = "3")]
     pub to: i64,
     /// Only which precommits were answered or written, and which requests failed.
@@ -95,13 +89,11 @@ pub struct Question {
     pub only_recent: bool,
 }
 
-/// How a member is now.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Present {
     /// Its `/status`. Empty if its signing engine does not answer.
     #[prost(string, tag = "1")]
     pub status: String,
-    /// The newest votes of its chains.
     #[prost(message, repeated, tag = "2")]
     pub chains: Vec<NewestVotes>,
     /// Events before this time, by the clock of the member, are left out; 0 if none are.
@@ -111,7 +103,6 @@ pub struct Present {
 
 impl Present {
     /// The same for a member that has what happened before this time.
-    #[must_use]
     pub fn recent(&self, from: UnixMillis) -> Self {
         let recent = |it: &NewestVotes| NewestVotes {
             chain: it.chain.clone(),
@@ -140,7 +131,6 @@ impl Present {
 /// What a member remembers of the newest heights of one chain.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct NewestVotes {
-    /// The chain.
     #[prost(string, tag = "1")]
     pub chain: String,
     /// In the order in which they happened.
@@ -149,7 +139,6 @@ pub struct NewestVotes {
     /// Since when nothing is forgotten, by the clock of this member: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "3")]
     pub since: u64,
-    /// What it knows of the blocks.
     #[prost(message, required, tag = "4")]
     pub blocks: Blocks,
 }
@@ -173,7 +162,6 @@ pub struct Remembered {
 
 impl Remembered {
     /// These events, and which heights they are of.
-    #[must_use]
     pub fn of(events: Vec<Event>, since: u64) -> Self {
         let heights = || events.iter().map(|event| event.height);
         let (oldest, newest) = (heights().min().unwrap_or(0), heights().max().unwrap_or(0));
@@ -230,8 +218,6 @@ impl History {
         Self { chains: Arc::new(all_kept), blocks: Arc::new(all_blocks) }
     }
 
-    /// What is known of the blocks of a chain.
-    #[must_use]
     pub fn blocks(&self, chain: &ChainId) -> Blocks {
         self.change_blocks(chain, |blocks| blocks.clone()).unwrap_or_default()
     }
@@ -246,7 +232,6 @@ impl History {
     }
 
     /// All of it, for the next process.
-    #[must_use]
     pub fn to_bytes(&self, is_complete: bool) -> Vec<u8> {
         let chains = self.chains.iter().map(|(chain, kept)| {
             let (ring, since) = kept.lock().unwrap_or_else(PoisonError::into_inner).copy();
@@ -268,7 +253,6 @@ impl History {
     }
 
     /// The newest votes of each chain, without explanations: little enough to ask for every second.
-    #[must_use]
     pub fn newest(&self) -> Vec<NewestVotes> {
         let of = |(chain, kept): (&ChainId, &Mutex<Kept>)| {
             let blocks = self.blocks(chain);
@@ -284,7 +268,6 @@ impl History {
     }
 
     /// Answers a question; without events if the chain is not served here.
-    #[must_use]
     pub fn answer(&self, question: &Question) -> Remembered {
         let kept = self.chains.iter().find(|(chain, _)| chain.as_str() == question.chain);
         let Some((_, kept)) = kept else { return Remembered::default() };

@@ -66,9 +66,7 @@ pub struct HeldShare {
     pub share: SigningShare,
     /// t of n, as sealed.
     pub threshold: Threshold,
-    /// Generation of the shares.
     pub generation: u32,
-    /// The validator's public key.
     pub public_key: PublicKey,
     /// Hash of members and this key, named in every message about the chain.
     pub key_hash: SetupHash,
@@ -77,9 +75,7 @@ pub struct HeldShare {
 impl Keystore {
     /// Makes `keys/` of a new home: identity, shares, and the seal of the list they belong to, in
     /// one write.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the shares are not those of `me` in the list, or the disk refuses.
+    /// Fails if the shares are not those of `me` in the list, or the disk refuses.
     pub fn create(
         path: &Path,
         me: MemberId,
@@ -103,9 +99,7 @@ impl Keystore {
 
     /// Accepts the present list, and one with other members, too. Each share stays what it is: the next list must have its
     /// holders. When that is in its place, [`Self::seal_to`] follows: so the shares fit it whenever the process dies.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the shares do not fit the present list, or the disk refuses.
+    /// Fails if the shares do not fit the present list, or the disk refuses.
     pub fn accept_next(&self, present: &Cluster, next: &Cluster) -> Result<(), KeystoreError> {
         self.compare_members(present)?;
         let sealed = |cluster| SealedMembers::of(self.me(), cluster).encode();
@@ -114,9 +108,6 @@ impl Keystore {
     }
 
     /// Accepts only this list from now on.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the disk refuses.
     pub fn seal_to(&self, cluster: &Cluster) -> Result<(), KeystoreError> {
         let members = SealedMembers::of(self.me(), cluster).encode();
         let batch = Batch::new().delete(NODE, NEXT_MEMBERS);
@@ -148,10 +139,7 @@ impl Keystore {
 
     /// Puts one more chain's share beside the others, sealed to this list, in the place of another share of the same
     /// key. That of another key is kept: it may be all that is left of it, and serves again with a list that names it.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the members are not the sealed ones, if the share is not this member's in
-    /// the list, or if the disk refuses.
+    /// Fails if the members are not the sealed ones, if the share is not this member's in the list, or if the disk refuses.
     pub fn add(
         &self,
         cluster: &Cluster,
@@ -172,9 +160,7 @@ impl Keystore {
     }
 
     /// Opens `keys/` that is not encrypted.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if it is missing, damaged, encrypted, in use or readable by others.
+    /// Fails if it is missing, damaged, encrypted, in use or readable by others.
     pub fn open(path: &Path) -> Result<Self, KeystoreError> {
         StoredKeys::open(path)?.read(None)
     }
@@ -190,25 +176,19 @@ impl Keystore {
         Ok(Self { path: path.to_owned(), members, next_members, records })
     }
 
-    /// The member whose keys these are.
-    #[must_use]
     pub const fn me(&self) -> MemberId {
         self.members.me
     }
 
     /// This node's identity: opaque secret bytes, which `protocol` made.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if there is none.
+    /// Fails if there is none.
     pub fn identity(&self) -> Result<Zeroizing<Vec<u8>>, KeystoreError> {
         let bytes = self.records.get(NODE, IDENTITY)?;
         bytes.ok_or_else(|| lost(&self.path, "this node's identity", "missing"))
     }
 
     /// The shares of these chains, after comparing members and keys with what was sealed.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] names what differs.
+    /// The error names what differs.
     pub fn keys<'c>(
         &self,
         cluster: &Cluster,
@@ -222,27 +202,18 @@ impl Keystore {
         Ok(keys)
     }
 
-    /// Whether there is a share of this chain's key.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the database cannot be read.
     pub fn has_share(&self, chain: &ChainId) -> Result<bool, KeystoreError> {
         Ok(self.records.get(SHARES, chain.as_str().as_bytes())?.is_some())
     }
 
     /// The share of this chain's present key, as it was sealed. Without a member list to compare it
     /// with, it must not sign.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if it is damaged or cannot be read.
+    /// Fails if it is damaged or cannot be read.
     pub fn present_share(&self, chain: &ChainId) -> Result<Option<HeldShare>, KeystoreError> {
         self.share_at(SHARES, chain.as_str().as_bytes())
     }
 
     /// Whether there is, or was, a share of this very key for the chain.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the database cannot be read.
     pub fn knows(&self, chain: &ChainId, key: &PublicKey) -> Result<bool, KeystoreError> {
         let has_key = |held: &HeldGeneration| held.key.public_key == *key;
         Ok(self.share_of(chain, key)?.is_some_and(|held| held.public_key == *key)
@@ -308,7 +279,6 @@ impl Keystore {
     }
 
     /// The pin that this node's certificate was sealed with.
-    #[must_use]
     pub fn pin(&self) -> Option<CertificatePin> {
         self.members.pins.get(&self.members.me).copied()
     }
@@ -319,7 +289,6 @@ fn former_name(chain: &ChainId, key: &PublicKey) -> Vec<u8> {
     [chain.as_str().as_bytes(), &[0], key.id().as_bytes()].concat()
 }
 
-/// The record of this member's share.
 fn sealed(
     me: MemberId,
     cluster: &Cluster,

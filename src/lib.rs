@@ -24,7 +24,6 @@ pub use cosigner_core::{access, fs};
 #[doc(hidden)]
 pub mod backend;
 #[doc(hidden)]
-#[allow(missing_docs)]
 pub mod backoff;
 #[doc(hidden)]
 pub mod cli;

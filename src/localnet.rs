@@ -25,12 +25,10 @@ use self::process::failed;
 
 pub use throwaway::{free_port, write_throwaway_key};
 
-/// The chain of the throwaway key.
 const CHAIN: &str = "localnet-1";
 /// A height that takes longer is not coming.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// What to show.
 #[derive(Clone, Debug)]
 pub struct Show {
     /// End after so many blocks; `None`: go on until a signal.
@@ -44,9 +42,7 @@ pub struct Show {
 }
 
 /// Starts everything, shows a line for each block, and removes everything again.
-///
-/// # Errors
-/// If the cluster or the validator does not start or does not go on.
+/// Fails if the cluster or the validator does not start or does not go on.
 pub fn run(show: &Show) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed("no runtime"))?;

@@ -42,7 +42,6 @@ const FORMAT_NAMESPACE: &str = "store";
 const FORMAT_KEY: &[u8] = b"format";
 const FORMAT: &[u8] = b"cosigner store 1";
 
-/// One key with its value.
 pub type Entry = (Vec<u8>, Vec<u8>);
 
 /// Makes durable what was written to the file. A parameter so that tests can be the drive.
@@ -63,17 +62,13 @@ struct Shared {
 
 impl Store {
     /// Makes an empty store in a directory that does not exist yet, or is empty.
-    ///
-    /// # Errors
-    /// [`StoreError`] if the directory holds anything, or the disk refuses.
+    /// Fails if the directory holds anything, or the disk refuses.
     pub fn create(path: &Path) -> Result<Self, StoreError> {
         Self::create_with(path, Box::new(File::sync_data))
     }
 
     /// Opens a store that was made before. Never makes one: a store that is missing is damage (I2).
-    ///
-    /// # Errors
-    /// [`StoreError`] if it is missing, readable by others, in use, damaged, or the disk refuses.
+    /// Fails if it is missing, readable by others, in use, damaged, or the disk refuses.
     pub fn open(path: &Path) -> Result<Self, StoreError> {
         Self::open_with(path, Box::new(File::sync_data))
     }
@@ -122,10 +117,7 @@ impl Store {
     /// The value of a key.
     ///
     /// A value may be seen a moment before its commit is durable, never before it is atomic.
-    ///
-    /// # Errors
-    /// [`StoreError::Unfit`] if the value's checksum does not fit; the first write error after
-    /// there was one.
+    /// Fails with [`StoreError::Unfit`] if the value's checksum does not fit; the first write error after there was one.
     pub fn get(&self, namespace: &str, key: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         self.shared.writer.poison.check()?;
         let stored_key = record::key(namespace, key)?;
@@ -135,9 +127,6 @@ impl Store {
     }
 
     /// All keys of a range with their values, in ascending order of the keys' bytes.
-    ///
-    /// # Errors
-    /// As [`Store::get`].
     pub fn scan<'k>(
         &self,
         namespace: &str,
@@ -146,10 +135,6 @@ impl Store {
         self.range(namespace, keys)?.collect()
     }
 
-    /// All entries of all namespaces, each with its namespace.
-    ///
-    /// # Errors
-    /// As [`Store::get`].
     pub fn everything(&self) -> Result<Vec<(String, Entry)>, StoreError> {
         self.shared.writer.poison.check()?;
         let mut all = Vec::new();
@@ -165,18 +150,10 @@ impl Store {
         Ok(all)
     }
 
-    /// The entry with the lowest key of a namespace.
-    ///
-    /// # Errors
-    /// As [`Store::get`].
     pub fn first(&self, namespace: &str) -> Result<Option<Entry>, StoreError> {
         self.range(namespace, ..)?.next().transpose()
     }
 
-    /// The entry with the highest key of a namespace.
-    ///
-    /// # Errors
-    /// As [`Store::get`].
     pub fn last(&self, namespace: &str) -> Result<Option<Entry>, StoreError> {
         self.range(namespace, ..)?.next_back().transpose()
     }
@@ -198,10 +175,8 @@ impl Store {
 
     /// Queues a batch at once, in the order of the calls; the future ends when it is durable.
     /// Dropping the future does not cancel the write.
-    ///
-    /// # Errors
-    /// [`StoreError`] if a key or value is too large (nothing is written then), or the disk refused:
-    /// then this store is finished, every later call fails with the same error.
+    /// Fails if a key or value is too large (nothing is written then), or the disk refused: then this store is finished, every
+    /// later call fails with the same error.
     pub fn commit(
         &self,
         batch: Batch,
@@ -222,9 +197,6 @@ impl Store {
     }
 
     /// The same for callers outside a runtime: returns when the batch is durable.
-    ///
-    /// # Errors
-    /// As [`Store::commit`].
     pub fn commit_blocking(&self, batch: Batch) -> Result<(), StoreError> {
         let (answer, answered) = std::sync::mpsc::sync_channel(1);
         self.shared.writer.submit(

@@ -19,25 +19,16 @@ const LIST: &str = "system.posix_acl_access";
 const LONGEST_LIST: usize = 1024;
 
 /// The permission bits of an open file, if somebody else may use it.
-///
-/// # Errors
-/// Whatever the system says.
 pub fn exposed(file: &File) -> io::Result<Option<u32>> {
     judge(&file.metadata()?, ANY, |list| fgetxattr(file, LIST, list))
 }
 
 /// The same of what a path leads to.
-///
-/// # Errors
-/// Whatever the system says.
 pub fn exposed_at(path: &Path) -> io::Result<Option<u32>> {
     judge(&fs::metadata(path)?, ANY, |list| getxattr(path, LIST, list))
 }
 
 /// The same if somebody else may write there, for what anybody may read.
-///
-/// # Errors
-/// Whatever the system says.
 pub fn writable_at(path: &Path) -> io::Result<Option<u32>> {
     judge(&fs::metadata(path)?, WRITE, |list| getxattr(path, LIST, list))
 }

@@ -18,9 +18,6 @@ const LONGEST_TEXT: u64 = 4 << 20;
 ///
 /// The content is durable when this returns; the name is after [`sync_directory_of`]. Any file system will do, also
 /// that of a stick, which has no links.
-///
-/// # Errors
-/// The system's.
 pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
@@ -32,9 +29,6 @@ pub fn write_new(path: &Path, content: &[u8]) -> io::Result<()> {
 }
 
 /// Removes a file. Returns whether it was there.
-///
-/// # Errors
-/// The system's.
 pub fn remove_if_there(path: &Path) -> io::Result<bool> {
     match remove_file(path) {
         Err(why) if why.kind() == ErrorKind::NotFound => Ok(false),
@@ -44,9 +38,6 @@ pub fn remove_if_there(path: &Path) -> io::Result<bool> {
 
 /// The same for a file with a secret. It is overwritten first: most file systems leave the content of removed files on the
 /// disk.
-///
-/// # Errors
-/// The system's.
 pub fn remove_secret(path: &Path) -> io::Result<bool> {
     match overwrite(path) {
         Err(why) if why.kind() == ErrorKind::NotFound => Ok(false),
@@ -56,9 +47,6 @@ pub fn remove_secret(path: &Path) -> io::Result<bool> {
 }
 
 /// Fills a file with zeros.
-///
-/// # Errors
-/// The system's.
 pub fn overwrite(path: &Path) -> io::Result<()> {
     let mut file = OpenOptions::new().write(true).open(path)?;
     io::copy(&mut io::repeat(0).take(file.metadata()?.len()), &mut file)?;
@@ -66,27 +54,18 @@ pub fn overwrite(path: &Path) -> io::Result<()> {
 }
 
 /// Creates a file as [`write_new`] does. A crash leaves the whole file or none, and the name is durable, too.
-///
-/// # Errors
-/// The system's.
 pub fn create(path: &Path, content: &[u8]) -> io::Result<()> {
     unnamed(path, content)?.persist_noclobber(path)?;
     sync_directory_of(path)
 }
 
 /// Replaces a file by one that only its owner can use. A crash leaves the old file or the new one, whole.
-///
-/// # Errors
-/// The system's.
 pub fn replace_private(path: &Path, content: &[u8]) -> io::Result<()> {
     unnamed(path, content)?.persist(path)?;
     sync_directory_of(path)
 }
 
 /// Replaces the content of a file, whose mode stays. A crash leaves all of the old content or of the new.
-///
-/// # Errors
-/// The system's.
 pub fn replace(path: &Path, content: &[u8]) -> io::Result<()> {
     let unnamed = unnamed(path, content)?;
     // Only now: there may be a secret in it, which is private from the start.
@@ -105,9 +84,6 @@ fn unnamed(path: &Path, content: &[u8]) -> io::Result<NamedTempFile> {
 }
 
 /// Makes the name of a file or directory durable.
-///
-/// # Errors
-/// The system's.
 pub fn sync_directory_of(path: &Path) -> io::Result<()> {
     sync(directory_of(path))
 }
@@ -118,18 +94,12 @@ fn directory_of(path: &Path) -> &Path {
 }
 
 /// Makes a file durable, or the names in a directory.
-///
-/// # Errors
-/// The system's.
 pub fn sync(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
 /// Reads a file to its end, `None` if it has more than `limit` bytes. The content may be secret: it is in one buffer,
 /// which never grows and so leaves no copies, and is wiped when dropped.
-///
-/// # Errors
-/// The system's.
 pub fn read_up_to(mut file: impl Read, limit: usize) -> io::Result<Option<Zeroizing<Vec<u8>>>> {
     // One byte more tells a file that is too long from one that just fits.
     let mut content = Zeroizing::new(vec![0; limit.saturating_add(1)]);
@@ -147,9 +117,7 @@ pub fn read_up_to(mut file: impl Read, limit: usize) -> io::Result<Option<Zeroiz
 }
 
 /// Reads a file of text whole, without a byte-order mark. It may have a PIN in it, so it is wiped when dropped.
-///
-/// # Errors
-/// What the system said, or that this is no text, or more than any such file has.
+/// Fails also if this is no text, or more than any such file has.
 pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     let file = File::open(path)?;
     // With its capacity from the start: growing would leave copies behind. A pipe has no length, and grows.

@@ -109,7 +109,6 @@ pub enum GrantFault {
 ///
 /// The extension is included by its digest. Its sign bytes follow from that and from the chain,
 /// height and round in the vote's sign bytes.
-#[must_use]
 pub fn content_hash(key: &KeyId, vote: &[u8], extension: Option<&Extension>) -> [u8; 32] {
     let hash = Sha256::new()
         .chain_update(DOMAIN)
@@ -125,10 +124,7 @@ pub fn content_hash(key: &KeyId, vote: &[u8], extension: Option<&Extension>) -> 
 
 impl GrantSet {
     /// Creates a set without grants. Builds the sign bytes from the fields.
-    ///
-    /// # Errors
-    /// [`RawRefused`] if an extension without replay protection is forbidden, by this member's
-    /// settings or because of its bytes.
+    /// Fails if an extension without replay protection is forbidden, by this member's settings or because of its bytes.
     pub fn new(granting: Granting) -> Result<Self, RawRefused> {
         let Granting { chain, key, fields, extension, dialect, .. } = &granting;
         let raw = extension.as_ref().and_then(Extension::non_rp);
@@ -139,9 +135,7 @@ impl GrantSet {
     }
 
     /// Adds the grant of another member. `member` is the one at the other end of the link.
-    ///
-    /// # Errors
-    /// [`GrantFault`]; it does not count then.
+    /// Fails with [`GrantFault`]; it does not count then.
     pub fn add(
         &mut self,
         member: MemberId,
@@ -158,9 +152,7 @@ impl GrantSet {
     }
 
     /// Adds this member's own grant, with the receipt that its watermark is on disk (I3).
-    ///
-    /// # Errors
-    /// [`GrantFault`]; it does not count then.
+    /// Fails with [`GrantFault`]; it does not count then.
     pub fn add_own(
         &mut self,
         session: SessionId,
@@ -198,26 +190,21 @@ impl GrantSet {
     }
 
     /// The session.
-    #[must_use]
     pub const fn session(&self) -> SessionId {
         self.granting.session
     }
 
     /// The member that collects the grants.
-    #[must_use]
     pub const fn coordinator(&self) -> MemberId {
         self.granting.coordinator
     }
 
     /// The members that have granted.
-    #[must_use]
     pub const fn granted(&self) -> &BTreeSet<MemberId> {
         &self.granted
     }
 
     /// Returns the receipt if ⌊n/2⌋+1 members have granted, including this one (I7).
-    ///
-    /// # Errors
     /// Returns the unchanged set while grants are missing.
     pub fn complete(self) -> Result<Granted, Box<Self>> {
         let own = self.granted.contains(&self.granting.coordinator);
@@ -234,25 +221,21 @@ impl GrantSet {
 
 impl Granted {
     /// The sign bytes of the vote or proposal, if it is to be signed.
-    #[must_use]
     pub fn vote(&self) -> Option<&[u8]> {
         self.vote.as_deref()
     }
 
     /// The extension's sign bytes, if there is one.
-    #[must_use]
     pub fn extension(&self) -> Option<&[u8]> {
         self.extension.as_deref()
     }
 
     /// The extension's bytes without replay protection, if they are to be signed.
-    #[must_use]
     pub fn non_rp(&self) -> Option<&[u8]> {
         self.non_rp.as_ref().map(RawAllowed::as_bytes)
     }
 
     /// The length of the longest message, in bytes.
-    #[must_use]
     pub fn longest(&self) -> usize {
         let all = self.vote().into_iter().chain(self.extension()).chain(self.non_rp());
         all.map(<[u8]>::len).max().unwrap_or(0)

@@ -112,9 +112,7 @@ pub enum ChainKeyError {
 
 impl ChainKey {
     /// Combines the entry in the member list with this member's share.
-    ///
-    /// # Errors
-    /// [`ChainKeyError`] if the list's encodings are bad or the share is another member's.
+    /// Fails if the list's encodings are bad or the share is another member's.
     pub fn new(
         me: MemberId,
         listed: &ClusterKey,
@@ -151,10 +149,7 @@ impl ChainKey {
     }
 
     /// A whole key. Its backend signs only with the receipt of a complete set of grants.
-    ///
-    /// # Errors
-    /// [`ChainKeyError`] if the public key does not decode, or if fewer than a majority of all members
-    /// would be enough (I7).
+    /// Fails if the public key does not decode, or if fewer than a majority of all members would be enough (I7).
     pub fn whole(info: WholeKeyInfo) -> Result<Self, ChainKeyError> {
         let WholeKeyInfo { chain, public_key, grants, setup, members, message_limit } = info;
         if usize::from(grants.n()) != members.len() {
@@ -179,7 +174,6 @@ impl ChainKey {
     }
 
     /// Sets how the validators of this chain speak.
-    #[must_use]
     pub fn with_dialect(self, dialect: Dialect) -> Self {
         Self { dialect, ..self }
     }
@@ -195,15 +189,12 @@ impl ChainKey {
     }
 
     /// Most bytes that the backend of a whole key signs. `None` without a limit.
-    #[must_use]
     pub const fn message_limit(&self) -> Option<usize> {
         self.message_limit
     }
 
     /// The package of a signing set over a message.
-    ///
-    /// # Errors
-    /// [`FrostError`] as for [`SigningPackage::new`], and for a whole key.
+    /// Fails with [`FrostError`] as for [`SigningPackage::new`], and for a whole key.
     pub fn package(
         &self,
         commitments: &BTreeMap<MemberId, NonceCommitment>,
@@ -213,9 +204,7 @@ impl ChainKey {
     }
 
     /// I5: adds shares up to a signature that has verified over the message of the package.
-    ///
-    /// # Errors
-    /// [`FrostError`] as for [`SigningPackage::aggregate`], and for a whole key.
+    /// Fails with [`FrostError`] as for [`SigningPackage::aggregate`], and for a whole key.
     pub fn aggregate(
         &self,
         package: &SigningPackage,
@@ -230,7 +219,6 @@ impl ChainKey {
     }
 
     /// Whether the key is whole, so that it needs grants instead of shares.
-    #[must_use]
     pub const fn is_whole(&self) -> bool {
         self.split.is_none()
     }

@@ -124,7 +124,6 @@ struct Extensions {
 
 impl Participant {
     /// Creates the participant for the chains of which this member holds a share or may grant.
-    #[must_use]
     pub fn new(
         me: MemberId,
         incarnation: Incarnation,
@@ -164,9 +163,7 @@ impl Participant {
     }
 
     /// Checks the fields against the rule and changes nothing.
-    ///
-    /// # Errors
-    /// The rule's denial.
+    /// Fails with the rule's denial.
     pub fn ruling(&self, chain: &ChainId, fields: &Fields, now: UnixMillis) -> Result<(), Denial> {
         let Some(state) = self.chains.get(chain) else { return Ok(()) };
         state.decide(fields, now).map(|_| ())
@@ -184,9 +181,7 @@ impl Participant {
 
     /// Applies the rule to a share request. The nonces that it names are consumed whatever the
     /// answer is (I4).
-    ///
-    /// # Errors
-    /// The answer to send instead of shares.
+    /// The error is the answer to send instead of shares.
     pub fn admit(
         &mut self,
         caller: Caller,
@@ -409,9 +404,7 @@ impl Participant {
     }
 
     /// Makes up to `count` nonces for a caller and returns their commitments.
-    ///
-    /// # Errors
-    /// [`FrostError`] if the random generator fails.
+    /// Fails if the random generator fails.
     pub fn refill(
         &mut self,
         caller: Caller,

@@ -174,7 +174,6 @@ pub enum AnswerBody {
 
 impl AnswerBody {
     /// Why there is no share or grant, in a word; empty if there is one.
-    #[must_use]
     pub const fn refusal(&self) -> &'static str {
         match self {
             Self::Shares(_) | Self::Grant(_) => "",
@@ -300,7 +299,6 @@ pub struct KnownSigners {
 
 impl KnownSigners {
     /// Those of several keys. All keys have the same holders, but for the time of a change.
-    #[must_use]
     pub fn of_all(keys: impl Iterator<Item = Self>) -> Self {
         let keys: Vec<Self> = keys.collect();
         let members: BTreeSet<MemberId> =
@@ -332,7 +330,6 @@ pub struct KnownWatermark {
 
 impl KnownWatermark {
     /// The record of a file. Shares from before `in_force` are over, too.
-    #[must_use]
     pub fn of(chain: ChainId, key: KeyId, record: &Record, in_force: u32) -> Self {
         let lowest = record.lowest().max(in_force);
         let (mark, ceiling) = (record.mark().cloned(), record.set_ceiling());
@@ -340,7 +337,6 @@ impl KnownWatermark {
     }
 
     /// The same for [`crate::watermark::merge_records`].
-    #[must_use]
     pub fn told(&self, now: UnixMillis) -> Told {
         let mark = self.mark.clone();
         let record = mark.map_or(Record::never_signed(now), |mark| Record::at_mark(mark, now));
@@ -356,7 +352,6 @@ impl ShareRequest {
     }
 
     /// Whether a set signs this part.
-    #[must_use]
     pub fn wants(&self, part: Part) -> bool {
         self.sets.iter().any(|set| set.part == part)
     }

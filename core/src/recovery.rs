@@ -49,21 +49,18 @@ pub enum NotAdopted {
 }
 
 /// The members that can have signed with any key, as far as this one knows.
-#[must_use]
 pub fn known_signers(own: &Participant, unserved: &UnservedChains) -> KnownSigners {
     KnownSigners::of_all(own.signers().chain(unserved.signers()))
 }
 
 impl Recovery {
     /// Nobody has answered yet.
-    #[must_use]
     pub fn new(me: MemberId, must_ask: MustAsk, asked: Incarnation) -> Self {
         Self { answers: RecoveryAnswers::new(me, must_ask.needed, asked), must_ask }
     }
 
     /// The terms on which to ask again after [`Progress::BeginAbove`]. A disk that has lost an incarnation is outdated, whatever its
     /// operator has said.
-    #[must_use]
     pub const fn again(&self) -> MustAsk {
         let mut must_ask = self.must_ask;
         must_ask.is_operator_trusted = false;
@@ -91,13 +88,11 @@ impl Recovery {
     }
 
     /// Whether the answers are enough to adopt them.
-    #[must_use]
     pub fn is_enough(&self, own: &Participant, now: UnixMillis) -> bool {
         self.answers.is_enough() && !self.waits_for_confirmation(own, now)
     }
 
     /// Whether enough have answered, but a limit that too few have told may yet be confirmed by another member.
-    #[must_use]
     pub fn waits_for_confirmation(&self, own: &Participant, now: UnixMillis) -> bool {
         let told = |chain: &ChainId, key: &_| self.answers.told(chain, key, now);
         self.answers.is_enough()
@@ -107,9 +102,7 @@ impl Recovery {
 
     /// Adopts the highest watermark among this disk and the answers, for every chain and key, and the highest incarnation of every
     /// member. Without enough answers only where the operator vouches for the disk.
-    ///
-    /// # Errors
-    /// [`NotAdopted`]; nothing has changed in `own` and `unserved` then.
+    /// Fails with [`NotAdopted`]; nothing has changed in `own` and `unserved` then.
     pub fn adopt(
         &mut self,
         own: &mut Participant,
@@ -149,25 +142,21 @@ impl Recovery {
     }
 
     /// How many answers are needed at least.
-    #[must_use]
     pub const fn needed(&self) -> usize {
         self.must_ask.needed
     }
 
     /// Members whose answers count.
-    #[must_use]
     pub fn counted(&self) -> BTreeSet<MemberId> {
         self.answers.counted().collect()
     }
 
     /// Members that can have signed, and whose answers are missing or not enough.
-    #[must_use]
     pub fn missing(&self) -> BTreeSet<MemberId> {
         self.answers.missing()
     }
 
     /// Answers that do not count, and why.
-    #[must_use]
     pub const fn passed_over(&self) -> &BTreeMap<MemberId, PassedOver> {
         self.answers.passed_over()
     }

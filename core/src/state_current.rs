@@ -34,9 +34,7 @@ impl StateCurrent {
 
     /// A node alone has nobody to ask. `seen` is how often each watermark file was written, as far as anything on its machine
     /// knows; `disk` the same of the files that are there.
-    ///
-    /// # Errors
-    /// The chains among `served` whose files have gone back in time.
+    /// Fails with the chains among `served` whose files have gone back in time.
     pub fn alone<'k>(
         served: impl IntoIterator<Item = (&'k ChainId, &'k KeyId)>,
         seen: &BTreeMap<String, u64>,
@@ -76,13 +74,11 @@ pub struct MustAsk {
 
 impl MustAsk {
     /// Whether some of the own state cannot be read. The member then answers no recovery of others before its own has ended.
-    #[must_use]
     pub const fn is_lost(self) -> bool {
         self.is_lost
     }
 
     /// Whether the operator vouches for this disk: then it need not wait for answers.
-    #[must_use]
     pub const fn is_operator_trusted(self) -> bool {
         self.is_operator_trusted
     }
@@ -140,7 +136,6 @@ pub struct DiskAtStart<'a> {
 
 impl DiskAtStart<'_> {
     /// Whether the member may sign at once, or whom it must ask.
-    #[must_use]
     pub fn start(&self, holders: &Holders) -> Start {
         // Only the others know whether the cluster signs on for a chain that was handed over.
         let is_proven = self.is_proven() && !self.is_handed_over;
@@ -158,7 +153,6 @@ impl DiskAtStart<'_> {
     }
 
     /// Whether a boot record proves the disk, and none contradicts it.
-    #[must_use]
     pub fn is_proven(&self) -> bool {
         let Some((boot, tag)) = self.boot.zip(self.tag) else { return false };
         let proves = |it: &BootRecordContent| {
@@ -168,13 +162,11 @@ impl DiskAtStart<'_> {
     }
 
     /// Why the disk has certainly gone back in time, if a boot record says so.
-    #[must_use]
     pub fn contradiction(&self) -> Option<Unproven> {
         self.boot_records().find_map(|it| it.contradicts(self.boot?, &self.writes))
     }
 
     /// A watermark file that is not the one that a boot record has seen.
-    #[must_use]
     pub fn foreign_file(&self, boot_record: &BootRecordContent) -> Option<&String> {
         let mut watermarks = self.writes.iter().filter(|(name, _)| *name != INCARNATIONS);
         watermarks.find(|(name, seq)| boot_record.is_far_behind(name, **seq)).map(|(name, _)| name)
@@ -182,7 +174,6 @@ impl DiskAtStart<'_> {
 
     /// Whether `disk_is_never_restored` counts: the disk is whole, was current in an earlier boot, and nothing has spoken against it
     /// since. Within one boot the boot record decides.
-    #[must_use]
     pub fn is_first_of_boot(&self) -> bool {
         let Some((boot, proven_in)) = self.boot.zip(self.never_restored_since) else {
             return false;
@@ -220,7 +211,6 @@ impl Adoption {
     }
 
     /// The receipt, as soon as everything is on disk.
-    #[must_use]
     pub fn complete(&self) -> Option<StateCurrent> {
         (!self.is_storing && self.writing.is_empty()).then_some(StateCurrent::OF_A_MEMBER)
     }

@@ -16,7 +16,6 @@ pub struct Verified {
 
 impl Verified {
     /// I5: verifies a signature from any source: an aggregate, a peer or the Raft state.
-    #[must_use]
     pub fn check(key: &ChainKey, fields: &Fields, signature: &Signature) -> Option<Self> {
         let message = sign_bytes(&key.chain, fields);
         let accepted = key.verifier.accepts(&message, signature);
@@ -24,9 +23,7 @@ impl Verified {
     }
 
     /// I5: adds shares up. `frost` verifies the sum over the message of the package, so that must be these fields.
-    ///
-    /// # Errors
-    /// [`FrostError`] as for [`ChainKey::aggregate`], and for a package of another message or key.
+    /// Fails with [`FrostError`] as for [`ChainKey::aggregate`], and for a package of another message or key.
     pub fn aggregate(
         key: &ChainKey,
         fields: &Fields,
@@ -40,14 +37,12 @@ impl Verified {
     }
 
     /// The fields that it covers.
-    #[must_use]
     pub const fn fields(&self) -> &Fields {
         &self.fields
     }
 
     /// I5: the signature and timestamp for a request for `asked`. `None` if anything but the
     /// timestamp differs from what was signed.
-    #[must_use]
     pub fn answers(&self, asked: &Fields) -> Option<(Signature, Timestamp)> {
         match self.fields.diff(asked) {
             FieldsDiff::Identical | FieldsDiff::TimestampOnly => {
@@ -58,14 +53,12 @@ impl Verified {
     }
 
     /// The signature, for the Raft log and reports.
-    #[must_use]
     pub const fn signature(&self) -> &Signature {
         &self.signature
     }
 }
 
 /// I5 for extensions: whether each kind of bytes in the extension is signed, and nothing else.
-#[must_use]
 pub fn extension_is_signed(
     key: &ChainKey,
     hrs: Hrs,

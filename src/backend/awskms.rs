@@ -59,14 +59,12 @@ const THROTTLED: Duration = Duration::from_secs(2);
 /// Reading needs another permission than signing, and does not test a signature.
 const REFUSED: Duration = Duration::from_secs(10);
 
-/// The parameters to open a key.
 struct Setup {
     source: AwsKmsSource,
     http: SharedHttpClient,
     load: Load,
 }
 
-/// A key in AWS KMS.
 struct AwsKms {
     blocking: Blocking,
     credentials_cache: CredentialsCache,
@@ -78,12 +76,12 @@ struct AwsKms {
     hold: Option<Hold>,
 }
 
-/// A request to KMS.
 enum Work<'a> {
     /// Signs the vote or another message, the extension, and that without replay protection.
     Sign([Option<ToSign<'a>>; 3]),
-    /// Checks the key.
-    Look { may_retry: bool },
+    Look {
+        may_retry: bool,
+    },
 }
 
 /// A fault that is reported again without another call.

@@ -7,59 +7,44 @@ use crate::types::PublicKey;
 /// Why a key did not sign, or cannot sign now.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFault {
-    /// The token, service or network cannot be reached.
     #[error("cannot be reached: {0}")]
     Unreachable(String),
-    /// The call has not returned.
     #[error("has not answered for {} ms", waited.as_millis())]
     NoAnswer {
         /// The time since the call.
         waited: Duration,
     },
-    /// The service has received too many requests from this account.
     #[error("is throttled: {0}")]
     Throttled(String),
-    /// The credentials are missing, expired or lack a permission.
     #[error("refuses the credentials: {0}")]
     Credentials(String),
     /// The PIN is wrong, locked or cannot be read. It is not tried again until it changes.
     #[error("refuses the PIN: {0}")]
     Pin(String),
-    /// The token or key does not exist.
     #[error("has no such key: {0}")]
     NotFound(String),
     /// The backend has another key, which is never used.
     #[error(
         "holds another key: its public key is {}, expected was {}", found.base64(), expected.base64()
     )]
-    WrongKey {
-        /// The chain's key.
-        expected: PublicKey,
-        /// The key in the backend.
-        found: PublicKey,
-    },
-    /// The kind, usage or state of the key does not allow the required signatures.
+    WrongKey { expected: PublicKey, found: PublicKey },
     #[error("holds a key that cannot be used: {0}")]
     Unfit(String),
     /// The message is too long for the backend. It is refused without a call.
     #[error("signs at most {limit} bytes, and this is {length} (a large vote extension)")]
     TooLong {
-        /// The length of the message, in bytes.
         length: usize,
         /// The longest that it signs, in bytes.
         limit: usize,
     },
-    /// The backend returned something else than a signature of these bytes.
     #[error("gave a signature that does not verify; it was not used")]
     BadSignature,
-    /// Any other error of the backend.
     #[error("failed: {0}")]
     Other(String),
 }
 
 impl KeyFault {
     /// The name in the logs and the status.
-    #[must_use]
     pub const fn word(&self) -> &'static str {
         match self {
             Self::Unreachable(_) => "unreachable",
@@ -77,9 +62,7 @@ impl KeyFault {
     }
 
     /// Compares a key with the expected one, if that is known.
-    ///
-    /// # Errors
-    /// [`Self::WrongKey`] if it is another one.
+    /// Fails with [`Self::WrongKey`] if it is another one.
     pub(super) fn check_key(expected: Option<&PublicKey>, found: &PublicKey) -> Result<(), Self> {
         match expected.filter(|expected| *expected != found) {
             Some(expected) => {
@@ -90,13 +73,11 @@ impl KeyFault {
     }
 
     /// Whether only this request is invalid, while the key works.
-    #[must_use]
     pub const fn is_of_the_request(&self) -> bool {
         matches!(self, Self::TooLong { .. })
     }
 
     /// Whether the fault may pass by itself. A node with a known public key then starts despite it.
-    #[must_use]
     pub const fn may_pass(&self) -> bool {
         !matches!(self, Self::WrongKey { .. } | Self::Unfit(_))
     }

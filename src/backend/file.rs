@@ -22,7 +22,6 @@ use secret::Secret;
 pub use comet::KeyFile;
 pub use expanded::ExpandedKey;
 
-/// Longest key file, in bytes.
 const MAX_BYTES: usize = 64 * 1024;
 
 /// A key in memory. It is wiped when dropped.
@@ -36,30 +35,15 @@ pub(super) struct FileKey {
 /// Why a key file was refused. It never contains a value from the file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileKeyError {
-    /// The file is missing, readable by others, or too large.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// The content is no valid key of the chain's algorithm.
     #[error("{path}: {why}", path = path.display())]
-    Content {
-        /// The file.
-        path: PathBuf,
-        /// What is wrong.
-        why: String,
-    },
-    /// The file has a valid key, but not the expected one.
+    Content { path: PathBuf, why: String },
     #[error(
         "{path}: holds another key: its public key is {}, expected was {}; \
          put the chain's own key there", found.base64(), expected.base64(), path = path.display()
     )]
-    WrongKey {
-        /// The file.
-        path: PathBuf,
-        /// The chain's key.
-        expected: PublicKey,
-        /// The key in the file.
-        found: PublicKey,
-    },
+    WrongKey { path: PathBuf, expected: PublicKey, found: PublicKey },
 }
 
 impl FileKey {
@@ -119,7 +103,6 @@ fn checked_public_key(secret: &Secret) -> Option<PublicKey> {
 
 impl FileKeyError {
     /// Whether the error may pass by itself, because the file appears or can be read again.
-    #[must_use]
     pub const fn may_pass(&self) -> bool {
         matches!(self, Self::File(SecretFileError::Missing { .. } | SecretFileError::Io { .. }))
     }

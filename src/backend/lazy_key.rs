@@ -3,7 +3,6 @@
 use super::{KeyFault, Permit, Signatures, WholeKey};
 use crate::types::PublicKey;
 
-/// Opens the key with this public key.
 type Open = Box<dyn FnMut(&PublicKey) -> Result<Box<dyn WholeKey>, KeyFault> + Send>;
 
 /// A key with a known public key, whose private key has not been opened yet. Each use and each

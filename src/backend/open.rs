@@ -5,10 +5,8 @@ use super::lazy_key::LazyKey;
 use super::{KeyFault, Source, WholeKey};
 use crate::types::PublicKey;
 
-/// Why a key was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// This build does not contain the backend.
     #[error(
         "this cosigner was built without the backend {backend}: build it with `--features {backend}`, \
          or take a build that has it"
@@ -17,17 +15,10 @@ pub enum OpenError {
         /// The backend, which is also the name of the cargo feature.
         backend: &'static str,
     },
-    /// The key file was refused.
     #[error(transparent)]
     File(#[from] FileKeyError),
-    /// The backend failed.
     #[error("the key's backend {backend} {fault}")]
-    Fault {
-        /// The backend.
-        backend: &'static str,
-        /// What is wrong.
-        fault: KeyFault,
-    },
+    Fault { backend: &'static str, fault: KeyFault },
 }
 
 /// Opens keys. Keys that use the same PKCS#11 module share it.
@@ -52,9 +43,6 @@ impl Backends {
     /// Opens a key. `expected` is its public key, if that is known. In that case a key that cannot
     /// be reached now is opened too, and [`WholeKey::health`] returns the reason until it can be
     /// reached.
-    ///
-    /// # Errors
-    /// [`OpenError`].
     pub fn open(
         &mut self,
         source: &Source,
@@ -79,9 +67,7 @@ impl Backends {
     /// Opens a key with a known public key at the start of a node. If the key is in a token, or its
     /// file is missing, it is opened at its first use or health check. A missing or hanging key
     /// therefore affects only its own chain.
-    ///
-    /// # Errors
-    /// [`OpenError`] if it is already known that the key is the wrong one or cannot be used.
+    /// Fails if it is already known that the key is the wrong one or cannot be used.
     pub fn open_known(
         &mut self,
         source: &Source,
@@ -113,7 +99,6 @@ impl Backends {
 impl OpenError {
     /// Whether the error may pass by itself, so that a key with a known public key can be opened
     /// later.
-    #[must_use]
     pub const fn may_pass(&self) -> bool {
         match self {
             Self::NotBuilt { .. } => false,

@@ -28,9 +28,7 @@ pub struct Signatures {
 
 impl Permit<'_> {
     /// What `key` signs, in the order of [`Signatures`].
-    ///
-    /// # Errors
-    /// [`KeyFault::WrongKey`] if the receipt belongs to another key.
+    /// Fails with [`KeyFault::WrongKey`] if the receipt belongs to another key.
     pub fn messages(&self, key: &PublicKey) -> Result<[Option<ToSign<'_>>; 3], KeyFault> {
         let to_sign = |bytes| ToSign::of(key.algorithm(), bytes);
         Ok(match self {
@@ -56,9 +54,7 @@ impl Signatures {
     }
 
     /// The signature over a single message.
-    ///
-    /// # Errors
-    /// [`KeyFault::BadSignature`] if there is none.
+    /// Fails with [`KeyFault::BadSignature`] if there is none.
     pub fn single(self) -> Result<Signature, KeyFault> {
         self.vote.ok_or(KeyFault::BadSignature)
     }

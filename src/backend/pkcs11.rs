@@ -23,7 +23,6 @@ use connection::{Connection, Held};
 pub(super) use module::Modules;
 use module::{Module, Stale};
 
-/// A key in a token.
 struct TokenKey {
     module: Arc<Module>,
     source: Pkcs11Source,
@@ -33,9 +32,7 @@ struct TokenKey {
 }
 
 /// Opens a key. With `expected`, a key that cannot be reached now is opened too, but disconnected.
-///
-/// # Errors
-/// Any [`KeyFault`] without `expected`; with it, only one that does not pass by itself.
+/// Fails with any [`KeyFault`] without `expected`; with it, only one that does not pass by itself.
 pub(super) fn open(
     source: &Pkcs11Source,
     expected: Option<&PublicKey>,

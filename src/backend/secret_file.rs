@@ -12,18 +12,11 @@ use crate::fs::{read_up_to, shell};
 /// Why a file with a secret was not read. It never contains a part of the file.
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
-    /// The file does not exist.
     #[error(
         "{path}: not found; put the {what} there, or correct the path in cosigner.toml{}",
         tilde(path), path = path.display()
     )]
-    Missing {
-        /// The file.
-        path: PathBuf,
-        /// The expected content.
-        what: &'static str,
-    },
-    /// Other users of this machine may read or change the file.
+    Missing { path: PathBuf, what: &'static str },
     #[error(
         "others on this machine may read or change {path} (mode {mode:04o}); {}",
         remedy(path), path = path.display()
@@ -34,39 +27,21 @@ pub enum SecretFileError {
         /// Its permission bits.
         mode: u32,
     },
-    /// The path leads to a directory, a pipe or a device.
     #[error("{path}: not a regular file; a {what} is read from one", path = path.display())]
-    NotAFile {
-        /// The target of the path.
-        path: PathBuf,
-        /// The expected content.
-        what: &'static str,
-    },
-    /// The file is too large.
+    NotAFile { path: PathBuf, what: &'static str },
     #[error("{path}: more than {limit} bytes, so it is no {what}", path = path.display())]
     TooLarge {
-        /// The file.
         path: PathBuf,
-        /// The expected content.
         what: &'static str,
         /// The largest allowed size, in bytes.
         limit: usize,
     },
-    /// The system refused to read the file.
     #[error("{path}: {source}", path = path.display())]
-    Io {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
 /// Reads a file of at most `limit` bytes into one buffer, which is wiped when dropped. Links are
 /// followed, and the mode of their target is checked. `what` names the content in errors.
-///
-/// # Errors
-/// [`SecretFileError`].
 pub fn read(
     path: &Path,
     what: &'static str,

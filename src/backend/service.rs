@@ -62,7 +62,6 @@ pub struct ServiceMessage<'k> {
     payload: Vec<u8>,
 }
 
-/// The input that a key signs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ToSign<'m> {
     /// The message itself, for Ed25519.
@@ -74,21 +73,14 @@ pub enum ToSign<'m> {
 /// Why a key cannot be used over gRPC.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotForService {
-    /// A chain uses the key.
     #[error("is the consensus key of chain {chain}: whoever may sign with it can sign two blocks")]
-    Consensus {
-        /// The chain.
-        chain: ChainId,
-    },
-    /// The service does not support this algorithm.
+    Consensus { chain: ChainId },
     #[error("is a key of {0}, and the service signs with ed25519, secp256k1 and secp256k1eth")]
     Algorithm(Algorithm),
-    /// No private key can belong to this public key.
     #[error(transparent)]
     Unfit(#[from] UnfitKey),
 }
 
-/// The payload does not have the length of a digest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("ECDSA_SECP256K1ETH payload must be a 32-byte digest")]
 pub struct NotADigest;
@@ -124,14 +116,12 @@ fn equivalent_keys(key: &PublicKey) -> impl Iterator<Item = PublicKey> {
 }
 
 impl ConsensusKeys {
-    /// The keys of these chains.
     pub fn new<'k>(keys: impl IntoIterator<Item = (&'k ChainId, &'k PublicKey)>) -> Self {
         Self(keys.into_iter().map(|(chain, key)| (key.id(), chain.clone())).collect())
     }
 
     /// Adds the keys of existing watermarks. A chain that was removed from the settings has signed,
     /// too.
-    #[must_use]
     pub fn with_watermarks(mut self, keys: impl IntoIterator<Item = (KeyId, ChainId)>) -> Self {
         for (key, chain) in keys {
             self.0.entry(key).or_insert(chain);
@@ -140,7 +130,6 @@ impl ConsensusKeys {
     }
 
     /// The chain that uses this key or an equivalent one.
-    #[must_use]
     pub fn chain_of(&self, key: &PublicKey) -> Option<&ChainId> {
         equivalent_keys(key).find_map(|key| self.0.get(&key.id()))
     }
@@ -148,9 +137,6 @@ impl ConsensusKeys {
 
 impl ServiceKey {
     /// Accepts a key only if no chain uses it.
-    ///
-    /// # Errors
-    /// [`NotForService`].
     pub fn new(public_key: PublicKey, chains: &ConsensusKeys) -> Result<Self, NotForService> {
         if let Some(chain) = chains.chain_of(&public_key) {
             return Err(NotForService::Consensus { chain: chain.clone() });
@@ -164,16 +150,12 @@ impl ServiceKey {
         Ok(Self { public_key, verifier })
     }
 
-    /// The key.
-    #[must_use]
     pub const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }
 
     /// Accepts a payload to be signed with this key.
-    ///
-    /// # Errors
-    /// [`NotADigest`] if this key signs digests.
+    /// Fails if this key signs digests.
     pub fn message(&self, payload: Vec<u8>) -> Result<ServiceMessage<'_>, NotADigest> {
         let wants_digest = self.public_key.algorithm() == Algorithm::Secp256k1Eth;
         match wants_digest && payload.len() != DIGEST_BYTES {
@@ -186,9 +168,7 @@ impl ServiceKey {
 impl ServiceMessage<'_> {
     /// Returns what `key` must sign. `key` must be the one of the receipt. There is no other access
     /// to the bytes.
-    ///
-    /// # Errors
-    /// [`KeyFault::WrongKey`] if the receipt belongs to another key.
+    /// Fails with [`KeyFault::WrongKey`] if the receipt belongs to another key.
     pub fn to_sign(&self, key: &PublicKey) -> Result<ToSign<'_>, KeyFault> {
         KeyFault::check_key(Some(&self.key.public_key), key)?;
         match key.algorithm() {
@@ -201,7 +181,6 @@ impl ServiceMessage<'_> {
     }
 
     /// Whether this is a valid signature of this message in the form that the service promises.
-    #[must_use]
     pub fn accepts(&self, signature: &Signature) -> bool {
         let ServiceKey { public_key, verifier } = self.key;
         self.to_sign(public_key).is_ok_and(|what| what.accepted(verifier, signature))
@@ -209,7 +188,6 @@ impl ServiceMessage<'_> {
 }
 
 impl<'m> ToSign<'m> {
-    /// Prepares a message for a key of this algorithm.
     pub(super) fn of(algorithm: Algorithm, message: &'m [u8]) -> Self {
         match algorithm {
             Algorithm::Secp256k1 => Self::Digest(Sha256::digest(message).into()),
@@ -218,7 +196,6 @@ impl<'m> ToSign<'m> {
         }
     }
 
-    /// Whether this is a valid signature.
     pub(super) fn accepted(&self, verifier: &Verifier, signature: &Signature) -> bool {
         match self {
             Self::Message(message) => verifier.accepts(message, signature),

@@ -10,18 +10,14 @@ use crate::types::Algorithm;
 /// `key = { backend = … }` of a whole key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// `file`
     File(FileSource),
-    /// `pkcs11`
     Pkcs11(Pkcs11Source),
     /// `awskms`
     AwsKms(AwsKmsSource),
 }
 
-/// A key in a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSource {
-    /// What the key signs with.
     pub algorithm: Algorithm,
     /// The file, absolute.
     pub path: PathBuf,
@@ -30,26 +26,20 @@ pub struct FileSource {
 /// A key in a PKCS#11 token. At least one of `key_label` and `key_id` is given.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Pkcs11Source {
-    /// What the key signs with.
     pub algorithm: Algorithm,
     /// The token's module, a shared library; absolute.
     pub module: PathBuf,
-    /// Which token.
     pub token: Token,
     /// `CKA_LABEL` of the key.
     pub key_label: Option<String>,
     /// `CKA_ID` of the key.
     pub key_id: Option<Vec<u8>>,
-    /// Where the user PIN is.
     pub pin: Pin,
 }
 
-/// Names a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Token {
-    /// By the label that it was initialised with.
     Label(String),
-    /// By the slot that it is in.
     Slot(u64),
 }
 
@@ -64,7 +54,6 @@ pub enum Pin {
     File(PathBuf),
 }
 
-/// A key in AWS KMS.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AwsKmsSource {
     /// What the key signs with.
@@ -81,7 +70,6 @@ pub struct AwsKmsSource {
 
 impl Source {
     /// The word of `cosigner.toml`.
-    #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::File(_) => "file",
@@ -90,8 +78,6 @@ impl Source {
         }
     }
 
-    /// What the key signs with.
-    #[must_use]
     pub const fn algorithm(&self) -> Algorithm {
         match self {
             Self::File(file) => file.algorithm,

@@ -27,7 +27,6 @@ pub(super) fn grant(
     (granted, vote, extension)
 }
 
-/// A private key of an algorithm as bytes, and its public key.
 pub(super) fn key_pair(algorithm: Algorithm, seed: u8) -> (Vec<u8>, PublicKey) {
     let seed = [seed; 32];
     let (private, public) = match algorithm {

@@ -19,9 +19,7 @@ use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 pub(super) const TEST_MESSAGE: &[u8] = b"cosigner: is this key there?";
 
 /// Prepares a public key to verify signatures.
-///
-/// # Errors
-/// [`KeyFault::Unfit`] if no private key can belong to these bytes.
+/// Fails with [`KeyFault::Unfit`] if no private key can belong to these bytes.
 pub(super) fn verifier(key: &PublicKey) -> Result<Verifier, KeyFault> {
     Verifier::new(key)
         .map_err(|why| KeyFault::Unfit(format!("its public key {}: {why}", key.base64())))
@@ -29,9 +27,7 @@ pub(super) fn verifier(key: &PublicKey) -> Result<Verifier, KeyFault> {
 
 /// Returns the signature of `what` in CometBFT's form, if the output of the backend is a valid one
 /// (I5). For ECDSA the output is r ‖ s.
-///
-/// # Errors
-/// [`KeyFault::BadSignature`] for anything else.
+/// Fails with [`KeyFault::BadSignature`] for anything else.
 pub(super) fn verified(
     verifier: &Verifier,
     algorithm: Algorithm,

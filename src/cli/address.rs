@@ -143,7 +143,6 @@ pub(super) fn host_port(text: &str) -> Result<HostPort, ValueError> {
     text.strip_prefix("tcp://").unwrap_or(text).parse()
 }
 
-/// For clap: a chain id.
 pub(super) fn chain_id(text: &str) -> Result<ChainId, crate::types::TypedChainIdError> {
     ChainId::typed(text)
 }

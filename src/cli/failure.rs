@@ -22,7 +22,6 @@ pub(super) enum Exit {
     Failed = 1,
     /// Bad usage or configuration.
     Usage = 2,
-    /// Refused for safety.
     Refused = 3,
 }
 
@@ -48,7 +47,6 @@ impl Failure {
         Self::new(Exit::Usage, message)
     }
 
-    /// Going on would not be safe.
     pub(super) fn refused(message: impl Display) -> Self {
         Self::new(Exit::Refused, message)
     }

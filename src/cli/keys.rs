@@ -61,7 +61,6 @@ pub(super) fn run(home: &Home, command: &KeysCommand) -> Result<(), Failure> {
     }
 }
 
-/// Takes the home of a member for this process.
 fn take(home: &Home) -> Result<(NodeSettings, HomeLock), Failure> {
     let settings = home.settings(&Overrides::default())?;
     let Some(node) = settings.node else {

@@ -62,7 +62,6 @@ fn make_directory(out: &Path) -> io::Result<()> {
     new.into_iter().try_for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o755)))
 }
 
-/// The program and all its commands.
 fn collect(command: Command, pages: &mut Vec<Command>) {
     for inner in command.get_subcommands().filter(|inner| !inner.is_hide_set()) {
         collect(inner.clone(), pages);

@@ -154,7 +154,6 @@ pub(super) fn show(made: &MadeShares) -> String {
     )
 }
 
-/// The public key that the node names.
 pub(super) fn key(made: &MadeShares) -> Result<PublicKey, Failure> {
     let bytes = BASE64.decode(&made.public_key).ok().and_then(|bytes| bytes.try_into().ok());
     let bytes = bytes.ok_or_else(|| Failure::failed("the node names no public key"))?;

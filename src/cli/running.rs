@@ -68,7 +68,6 @@ impl Running {
         Ok(Self { address: address.ok_or_else(|| Failure::usage(off))? })
     }
 
-    /// What the node answers at a path.
     pub(super) fn get(&self, path: &str) -> Result<String, Failure> {
         ops::get(self.address, path).map_err(|why| self.no_answer(&why))
     }

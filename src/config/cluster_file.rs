@@ -61,9 +61,6 @@ const fn first() -> u32 {
 }
 
 /// Reads the text of a member list; `file` is for the errors.
-///
-/// # Errors
-/// [`ConfigError`].
 pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
     let raw: File =
         toml::from_str(text).map_err(|error| ConfigError::from_toml(file, text, &error))?;
@@ -123,7 +120,6 @@ fn cluster_key(raw: RawKey, dealt: usize, lines: &Lines<'_>) -> Result<ClusterKe
 }
 
 /// The text of a member list: the same list gives the same bytes.
-#[must_use]
 pub fn render_cluster(cluster: &Cluster) -> String {
     let mut text = String::from(
         "# The members of this cluster, the same bytes on every node. Written by `cosigner`, never by hand:\n\

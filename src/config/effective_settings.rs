@@ -8,7 +8,6 @@ use super::key_source::{ShowPin, render};
 use super::text::quoted;
 use super::{ConfigError, KeySource, LogFormat, Settings};
 
-/// One setting.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EffectiveSetting {
     /// Its table and key in `cosigner.toml`, joined by dots.
@@ -20,9 +19,7 @@ pub struct EffectiveSetting {
 }
 
 /// Every setting as it is in force, in the order of the tables in `text`, which is what `file` says.
-///
-/// # Errors
-/// [`ConfigError`] if it is no TOML.
+/// Fails if it is no TOML.
 pub fn effective_settings(
     settings: &Settings,
     text: &str,

@@ -9,30 +9,20 @@ use crate::types::ChainId;
 /// Why `cosigner.toml` or `cluster.toml` was refused. All of these end with exit code 2.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file is not there.
     #[error("{file}: not found; {}", where_to_look(file), file = file.display())]
-    Missing {
-        /// The file.
-        file: PathBuf,
-    },
+    Missing { file: PathBuf },
     /// Not TOML, an unknown key, a value of the wrong type or one that its key does not take.
     #[error("{file}:{line}: {message}", file = file.display())]
     Text {
-        /// The file.
         file: PathBuf,
         /// Line, from 1.
         line: usize,
-        /// What is wrong there.
         message: String,
     },
-    /// A node alone without a chain.
     #[error(
         "{file}: no [[chain]]; add one with the chain's id and its key, as `split-key` and `init` write it", file = file.display()
     )]
-    NoChain {
-        /// The file.
-        file: PathBuf,
-    },
+    NoChain { file: PathBuf },
     /// Anything else, in a sentence that begins with the file, and the line where one is at fault.
     #[error("{0}")]
     Refused(String),

@@ -27,7 +27,6 @@ pub(super) use render::{ShowPin, render};
 pub enum KeySource {
     /// A share in `keys/`.
     Threshold,
-    /// A whole key.
     Whole(Source),
 }
 
@@ -55,26 +54,19 @@ pub struct KeyFields {
     spelling: Spelling,
 }
 
-/// What is wrong with a key's fields, and where.
 #[derive(Debug)]
 pub struct BadField {
     /// The field at fault; `None` if one is missing.
     pub field: Option<String>,
-    /// What is wrong.
     pub error: ValueError,
 }
 
 impl KeyFields {
-    /// The fields of one backend.
-    #[must_use]
     pub fn new(backend: &str, values: BTreeMap<String, Value>, spelling: Spelling) -> Self {
         Self { backend: backend.to_owned(), values, spelling }
     }
 
     /// Checks them. A relative path is taken from `root`.
-    ///
-    /// # Errors
-    /// [`BadField`].
     pub fn source(mut self, root: &Path) -> Result<KeySource, BadField> {
         let known = BACKENDS.iter().find(|(name, _)| *name == self.backend);
         let Some((backend, allowed)) = known else {

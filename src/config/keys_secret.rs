@@ -11,7 +11,6 @@ use super::ValueError;
 pub enum KeysSecret {
     /// A credential that systemd gives to the service.
     Credential(String),
-    /// A file.
     File(PathBuf),
     /// A person types it at each start.
     Prompt,
@@ -19,7 +18,6 @@ pub enum KeysSecret {
 
 impl KeysSecret {
     /// The same, with a relative path taken from `root`.
-    #[must_use]
     pub fn within(self, root: &Path) -> Self {
         match self {
             Self::File(path) => Self::File(root.join(path)),

@@ -10,7 +10,6 @@ const LEVELS: [&str; 6] = ["off", "error", "warn", "info", "debug", "trace"];
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LogLevel(String);
 
-/// How a log line looks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum LogFormat {
     /// For people and journald.
@@ -22,7 +21,6 @@ pub enum LogFormat {
 
 impl LogLevel {
     /// In the form that `tracing_subscriber::EnvFilter` takes.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

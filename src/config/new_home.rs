@@ -79,37 +79,29 @@ pub struct NewHome {
 /// What a home's `cosigner.toml` says about one chain: tables that stand at its end.
 #[derive(Clone, Debug)]
 pub struct NewChain {
-    /// The chain.
     pub chain: ChainId,
     /// What the chain's addresses begin with.
     pub prefix: Bech32Prefix,
     /// Where its key is; paths are written as they stand here.
     pub key: KeySource,
-    /// The public key of a whole key, pinned.
     pub public_key: Option<PublicKey>,
-    /// The validators that are dialled for it.
     pub validators: Vec<ValidatorAddress>,
 }
 
-/// A member of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewNode {
-    /// Which.
     pub id: MemberId,
     /// What it binds for the other cosigners.
     pub listen: SocketAddr,
 }
 
 /// `cosigner.toml` with more tables at its end.
-#[must_use]
 pub fn with_tables(settings: &str, tables: &str) -> Zeroizing<String> {
     let end = if settings.is_empty() || settings.ends_with('\n') { "\n" } else { "\n\n" };
     joined(&[settings, end, tables])
 }
 
 impl NewHome {
-    /// The text of the file.
-    #[must_use]
     pub fn render(&self) -> Zeroizing<String> {
         let node = match &self.node {
             None => ALONE.to_owned(),
@@ -132,8 +124,6 @@ impl NewHome {
 }
 
 impl NewChain {
-    /// The tables.
-    #[must_use]
     pub fn render(&self) -> Zeroizing<String> {
         let chain = quoted(&self.chain);
         let about_key = match self.key {

@@ -13,7 +13,6 @@ use super::text::Lines;
 use super::{ConfigError, ValueError};
 use crate::types::{Algorithm, ChainId, MemberId, PublicKey, PublicKeyError, base64_bytes};
 
-/// A string that parses as `T`.
 #[derive(Clone, Debug)]
 pub(super) struct Parsed<T>(pub(super) T);
 
@@ -51,9 +50,6 @@ impl FromStr for PublicKeyText {
 
 impl PublicKeyText {
     /// The key, if it is one of this algorithm.
-    ///
-    /// # Errors
-    /// [`PublicKeyError`].
     pub fn of(&self, algorithm: Algorithm) -> Result<PublicKey, PublicKeyError> {
         PublicKey::from_encoding(algorithm, &self.0)
     }
@@ -78,7 +74,6 @@ impl fmt::Debug for PublicKeyText {
     }
 }
 
-/// A chain id.
 #[derive(Clone, Debug)]
 pub(super) struct Chain(pub(super) ChainId);
 

@@ -39,7 +39,6 @@ pub struct Settings {
     pub ops_listen: Option<SocketAddr>,
     /// The names by which that may be asked, besides addresses and `localhost`; `None` for any.
     pub ops_hosts: Option<Vec<String>>,
-    /// Logging.
     pub log: LogSettings,
     /// The chains, each once. A node alone without a service has at least one; a member may wait for its first key.
     pub chains: Vec<ChainSettings>,
@@ -51,10 +50,8 @@ pub struct Settings {
     pub service: Option<ServiceSettings>,
 }
 
-/// `[node]`.
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
-    /// This node's member id.
     pub id: MemberId,
     /// What it binds for the other cosigners.
     pub listen: SocketAddr,
@@ -68,21 +65,15 @@ pub struct NodeSettings {
     pub keys_secret: Option<KeysSecret>,
 }
 
-/// `[log]`.
 #[derive(Clone, Debug, Default)]
 pub struct LogSettings {
-    /// What is logged.
     pub level: LogLevel,
-    /// How.
     pub format: LogFormat,
 }
 
-/// `[[validator]]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ValidatorSettings {
-    /// The chain that it validates.
     pub chain: ChainId,
-    /// Where it listens.
     pub address: ValidatorAddress,
 }
 
@@ -91,11 +82,8 @@ pub struct ValidatorSettings {
 pub struct Overrides {
     /// `--validator`: replaces the whole list unless empty.
     pub validators: Vec<ValidatorAddress>,
-    /// `--ops-listen`.
     pub ops_listen: Option<OpsListen>,
-    /// `--log-level`.
     pub log_level: Option<LogLevel>,
-    /// `--log-format`.
     pub log_format: Option<LogFormat>,
 }
 
@@ -178,9 +166,6 @@ impl FromStr for OpsListen {
 impl Settings {
     /// Reads the text of a `cosigner.toml`; `file` is for the errors, `root` is what relative
     /// paths in it are relative to.
-    ///
-    /// # Errors
-    /// [`ConfigError`].
     pub fn parse(text: &str, file: &Path, root: &Path) -> Result<Self, ConfigError> {
         let raw: File =
             toml::from_str(text).map_err(|error| ConfigError::from_toml(file, text, &error))?;
@@ -213,16 +198,13 @@ impl Settings {
     }
 
     /// Whether a validator has to know who we are.
-    #[must_use]
     pub fn uses_noise(&self) -> bool {
         let noise = |it: &ValidatorSettings| matches!(it.address, ValidatorAddress::Noise { .. });
         self.validators.iter().any(noise)
     }
 
     /// Lays flags and variables over what the file says.
-    ///
-    /// # Errors
-    /// [`ConfigError`] if they do not fit.
+    /// Fails if they do not fit.
     pub fn lay_over(&mut self, overrides: &Overrides, root: &Path) -> Result<(), ConfigError> {
         if let Some(ops) = overrides.ops_listen {
             self.ops_listen = ops.0;
@@ -270,9 +252,7 @@ impl Settings {
     }
 
     /// Checks that this node, the members that moved and every chain stand in the member list.
-    ///
-    /// # Errors
-    /// [`ConfigError`] names what is missing where.
+    /// The error names what is missing where.
     pub fn check_against(&self, cluster: &Cluster, file: &Path) -> Result<(), ConfigError> {
         let Some(node) = &self.node else { return Ok(()) };
         let refused = |problem: String| ConfigError::in_file(file, problem);

@@ -12,9 +12,6 @@ use crate::types::ChainId;
 const SHARED: [&str; 3] = ["give_up_after", "privval_version", "bech32_prefix"];
 
 /// Those that the file sets for a chain, as lines of it.
-///
-/// # Errors
-/// [`ConfigError`] if the file cannot be read.
 pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<String, ConfigError> {
     let settings = Settings::parse(text, file, file.parent().unwrap_or(file))?;
     let all = effective_settings(&settings, text, file)?;
@@ -27,9 +24,7 @@ pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<Strin
 }
 
 /// The file with such lines, if it has the chain as it was added to it, and sets none of these itself.
-///
-/// # Errors
-/// [`ConfigError`] if the file cannot be read, or could not be with them.
+/// Fails if the file cannot be read, or could not be with them.
 pub fn with_shared_settings(
     text: &str,
     file: &Path,

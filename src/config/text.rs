@@ -30,7 +30,6 @@ impl<'f> Lines<'f> {
     }
 }
 
-/// A string as TOML writes it.
 pub(super) fn quoted(text: impl ToString) -> String {
     toml::Value::String(text.to_string()).to_string()
 }
@@ -94,7 +93,6 @@ pub(super) fn key_before(text: &str, offset: usize) -> Option<&str> {
 }
 
 /// The known key that an unknown one was probably meant to be: at most two letters away.
-#[must_use]
 pub fn nearest<'n>(unknown: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let nearest = known.map(|name| (strsim::levenshtein(unknown, name), name)).min();
     nearest.filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)

@@ -29,9 +29,7 @@ pub struct Shard {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PublicShard {
-    /// Of this key.
     pub(super) public_key: Bytes,
-    /// The public half of the shard.
     pub(super) verifying_share: Bytes,
     /// How many sign together, as the operator says.
     threshold: u16,
@@ -39,7 +37,6 @@ pub struct PublicShard {
     last_signed: Option<Hrs>,
 }
 
-/// How far an adoption has come.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Adoption {
     /// These members have no shard yet, or do not answer.
@@ -56,7 +53,6 @@ pub(super) struct KeptShard {
 
 impl Shard {
     /// The shard of `member`. `last_signed` is the highest that the program before knows of.
-    #[must_use]
     pub fn new(
         chain: &ChainId,
         member: MemberId,
@@ -75,7 +71,6 @@ impl Shard {
         Self { chain, member, share, public }
     }
 
-    /// Of which chain, and what is kept of it.
     pub(super) fn open(self, me: MemberId) -> Result<(ChainId, KeptShard), CustodyError> {
         let of = self.member;
         if of != me {

@@ -14,65 +14,60 @@ use crate::types::{ChainId, ClusterKey, MemberId, PublicKey, SetupHash, Threshol
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum Call {
     /// What do you hold of this chain's key?
-    Look { chain: ChainId },
+    Look {
+        chain: ChainId,
+    },
     /// Which shard of this chain's key have you, from a program that signed before?
-    Shard { chain: ChainId },
+    Shard {
+        chain: ChainId,
+    },
     /// Check this, and deal if you are a dealer.
     Deal(Proposal),
     /// These are the dealings of all dealers.
     Agree {
-        /// Of which run.
         run: Bytes,
         /// By dealer.
         dealings: BTreeMap<MemberId, Bytes>,
     },
     /// Fetch your parts from the dealers, and store your share.
     Store {
-        /// Of which run.
         run: Bytes,
     },
     /// Give me my part of what you have dealt. Only for who has the same dealings.
     Part {
-        /// Of which run.
         run: Bytes,
         /// Hash of the dealings that the caller has.
         transcript: Bytes,
     },
     /// Put this generation in force.
     Use {
-        /// The chain.
         chain: ChainId,
-        /// The generation.
         generation: Generation,
         /// The edition of the member list that has it.
         serial: u64,
-        /// What all members know of it.
         key: SplitKey,
     },
-    /// Forget all generations before this one.
     Forget {
-        /// The chain.
         chain: ChainId,
-        /// The generation.
         generation: Generation,
     },
     /// What have you signed with this chain's key?
-    Marks { chain: ChainId },
+    Marks {
+        chain: ChainId,
+    },
     /// These are settings of this chain, as lines of `cosigner.toml`: take them if it is new to you. Members of 0.2.0 and before
     /// do not know this.
     Settings {
-        /// The chain.
         chain: ChainId,
-        /// The lines.
         lines: String,
     },
     /// Which settings of this chain may others take over? Members of 0.2.0 and before do not know this.
-    TellSettings { chain: ChainId },
+    TellSettings {
+        chain: ChainId,
+    },
     /// Take over what the others have signed with shares that are gone.
     Settle {
-        /// The chain.
         chain: ChainId,
-        /// The generation that is left.
         generation: Generation,
     },
 }
@@ -81,17 +76,13 @@ pub enum Call {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SplitKey {
-    /// The validator's key.
     public_key: Bytes,
-    /// How many of the holders sign.
     threshold: u16,
-    /// Each holder's public share.
     verifying_shares: BTreeMap<MemberId, Bytes>,
 }
 
 impl SplitKey {
     /// The public part of a key in the member list.
-    #[must_use]
     pub fn of(key: &ClusterKey) -> Self {
         let shares = key.verifying_shares.iter();
         Self {
@@ -102,9 +93,7 @@ impl SplitKey {
     }
 
     /// As the member list has it.
-    ///
-    /// # Errors
-    /// [`CustodyError`] if it is not a key.
+    /// Fails if it is not a key.
     pub fn listed(self, chain: &ChainId, generation: u32) -> Result<ClusterKey, CustodyError> {
         let malformed = |_: Vec<u8>| CustodyError::DifferentDealings;
         let mut verifying_shares = BTreeMap::new();
@@ -122,21 +111,16 @@ impl SplitKey {
     }
 }
 
-/// What all members make together.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Proposal {
     /// Names the run: random.
     pub run: Bytes,
-    /// The chain.
     pub chain: ChainId,
     /// The shards of all members, if these are what the dealers deal. `None` for shares in force, and a new key.
     pub shards: Option<BTreeMap<MemberId, PublicShard>>,
-    /// The members that get shares.
     pub holders: BTreeSet<MemberId>,
-    /// How many of them sign.
     pub threshold: u16,
-    /// The number of the new generation.
     pub generation: u32,
     /// Hash of the member list that all must have, without this chain's key.
     pub list: SetupHash,
@@ -145,11 +129,9 @@ pub struct Proposal {
     pub dealers: Option<BTreeMap<MemberId, Bytes>>,
 }
 
-/// The answer to a [`Call`].
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum CallReply {
-    /// Why not.
     Refused(String),
     /// To [`Call::Look`].
     Holds(Holding),
@@ -167,7 +149,6 @@ pub enum CallReply {
     Marks(Option<Bytes>),
     /// To [`Call::TellSettings`]: lines of `cosigner.toml`.
     Settings(String),
-    /// It is so now.
     Done,
     /// It is so now, and something is left to do for the operator of this member.
     DoneBut(String),
@@ -183,7 +164,6 @@ pub struct Holding {
     pub list: SetupHash,
     /// With which shares it coordinates.
     pub in_force: Option<Generation>,
-    /// Of which generations it gives shares.
     pub held: BTreeSet<Generation>,
     /// Whether it knows all that was signed with shares that other members had.
     pub is_settled: bool,

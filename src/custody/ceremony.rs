@@ -18,7 +18,6 @@ pub(super) struct Ceremony {
     pub(super) run: Bytes,
     me: MemberId,
     pub(super) chain: ChainId,
-    /// Who gets a share.
     pub(super) holders: Holders,
     generation: u32,
     plan: Plan,

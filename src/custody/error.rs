@@ -10,16 +10,13 @@ use crate::types::{
 /// Why members have made no shares, or have not finished. The shares from before go on signing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CustodyError {
-    /// No such chain can be.
     #[error(transparent)]
     Chain(#[from] ChainIdError),
-    /// No such member can be.
     #[error(transparent)]
     Member(#[from] MemberIdError),
     /// I6.
     #[error(transparent)]
     Threshold(#[from] ThresholdError),
-    /// The list would not be valid.
     #[error(transparent)]
     List(#[from] ClusterError),
     /// What was dealt.
@@ -28,23 +25,18 @@ pub enum CustodyError {
     /// What the member list says of the shares, or a part that came.
     #[error(transparent)]
     Frost(#[from] FrostError),
-    /// This member's home.
     #[error("{0}")]
     Vault(String),
-    /// These members did not do their part.
     #[error("{}", .0.iter().map(|(member, why)| format!("member {member} {why}")).collect::<Vec<_>>().join("; "))]
     Members(Vec<(MemberId, String)>),
-    /// Another run of the same command has begun since.
     #[error(
         "another member has begun to make shares of the same key since: run the command again, on one member only"
     )]
     NoSuchRun,
-    /// Members have received different dealings.
     #[error(
         "the members have received different dealings: the network or a member has changed them on the way"
     )]
     DifferentDealings,
-    /// Members have different lists.
     #[error(
         "{} and this member have different editions of the member list (cluster.toml): run the same \
          `cosigner member add` or `member remove` on all, or finish what was begun with the chains that differ. One that was \
@@ -52,21 +44,17 @@ pub enum CustodyError {
         name_members(.0)
     )]
     DifferentLists(Vec<MemberId>),
-    /// A new key is only for a chain without one.
     #[error(
         "chain {0} has a key already. `cosigner reshare` renews its shares; a new key would be another validator"
     )]
     HasKey(ChainId),
-    /// Only shares can be renewed.
     #[error("the cluster has no split key for chain {0}")]
     NoSplitKey(ChainId),
     /// Only a member with the present shares can lead.
     #[error("this member has former shares of the key: run the command on {}", name_members(.0))]
     Outdated(Vec<MemberId>),
-    /// Too few members have a share.
     #[error("{needed} members with a share of the key are needed, and only {} one", members_and_verb(.holders, "has", "have"))]
     TooFew {
-        /// How many are needed.
         needed: u16,
         /// Who has one.
         holders: Vec<MemberId>,
@@ -77,7 +65,6 @@ pub enum CustodyError {
     /// Others may still sign with shares that are to go.
     #[error("has not finished an earlier change of who holds shares, or may not sign yet: {}", name_members(.0))]
     Unsettled(Vec<MemberId>),
-    /// Only members of the list can have shares.
     #[error("{} not in the member list: run `cosigner member add` on all members first", members_and_verb(.0, "is", "are"))]
     Unlisted(Vec<MemberId>),
     /// An earlier change may have stopped in between.
@@ -88,7 +75,6 @@ pub enum CustodyError {
         /// How many shall have shares.
         n: u16,
     },
-    /// The same steps again and again.
     #[error(
         "a member says again and again that it has not finished: look at the logs, and run the command again"
     )]
@@ -114,18 +100,11 @@ pub enum CustodyError {
     /// It has come too late, or would go back.
     #[error("has later shares already")]
     Later,
-    /// A shard is for the member with its number.
     #[error("this is the shard of member {of}, and this node is member {me}: import it there")]
-    ShardOf {
-        /// Whose it is.
-        of: MemberId,
-        /// Who was to take it.
-        me: MemberId,
-    },
+    ShardOf { of: MemberId, me: MemberId },
     /// A shard has changed since the leader asked, or was forgotten in a restart.
     #[error("has not the shard that it had: import its shard again")]
     OtherShard,
-    /// Of one chain there is one key.
     #[error(
         "the shards are not of one key: {}. Import the right one where another stands",
         .0.iter().map(|(member, key)| format!("that of member {member} is of {key}")).collect::<Vec<_>>().join(", ")
@@ -137,7 +116,6 @@ pub enum CustodyError {
         match .0 { Some(member) => format!("member {member} has"), None => "some member has".to_owned() }
     )]
     UnfitShard(Option<MemberId>),
-    /// These members were told another threshold than the shards have.
     #[error(
         "{t} of these shards sign together: import again on {} with --threshold {t}",
         name_members(members)
@@ -154,14 +132,12 @@ pub enum CustodyError {
          with --state-height 1; if it has signed, find the real state files"
     )]
     NeverSigned,
-    /// A generation that is not at all members.
     #[error("{} not these shares", members_and_verb(.0, "has", "have"))]
     NotAtAll(Vec<MemberId>),
 }
 
 impl CustodyError {
     /// Nothing has failed: the operator of this member has agreed to a change, and others have yet to. Returns what to tell him.
-    #[must_use]
     pub fn waits_for_others(&self) -> Option<String> {
         let not_agreed = Self::NotAgreed.to_string();
         match self {

@@ -26,7 +26,6 @@ pub struct Wish {
 
 impl Wish {
     /// Whether others are to have shares than now.
-    #[must_use]
     pub fn changes_holders(&self) -> bool {
         !(self.with.is_empty() && self.without.is_empty())
     }
@@ -38,7 +37,6 @@ impl Holders {
         Ok(Self { members, threshold: Threshold::new(t, n)? })
     }
 
-    /// Those that a proposal names.
     pub(super) fn proposed(proposal: &Proposal) -> Result<Self, CustodyError> {
         Ok(Self::new(proposal.holders.clone(), proposal.threshold)?)
     }
@@ -51,9 +49,7 @@ impl Holders {
 
     /// The present holders with those that shall join, and without those that shall leave. Where nothing is said of the
     /// threshold it stays what it is, or a bare majority.
-    ///
-    /// # Errors
-    /// [`CustodyError`] if there can be no such holders, or if it is not clear how many of them sign.
+    /// Fails if there can be no such holders, or if it is not clear how many of them sign.
     pub(super) fn wanted(&self, list: &Cluster, wish: &Wish) -> Result<Self, CustodyError> {
         let is_unknown = |member: &&MemberId| !list.members().contains_key(member);
         let unknown: Vec<MemberId> = wish.with.iter().filter(is_unknown).copied().collect();

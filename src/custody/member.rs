@@ -18,7 +18,6 @@ use crate::frost::SigningShare;
 use crate::frost::dkg::DkgError;
 use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
 
-/// The way to the other members.
 pub trait Peers: Send + Sync {
     /// Asks another member. An error says why there is no answer.
     fn call(
@@ -98,7 +97,6 @@ pub trait Vault: Send + Sync {
 
 /// What a member holds of one chain's key.
 pub struct Local {
-    /// Its member list.
     pub cluster: Cluster,
     /// With which shares it coordinates.
     pub in_force: Option<Generation>,
@@ -114,12 +112,10 @@ pub struct Local {
     pub serves: bool,
 }
 
-/// A member that makes shares with the others.
 pub struct Member<P, V> {
     me: MemberId,
     peers: P,
     vault: V,
-    /// The newest run.
     run: Mutex<Option<Ceremony>>,
     /// Shards that wait for those of the other members. In memory only: their files are still there.
     shards: Mutex<BTreeMap<ChainId, KeptShard>>,
@@ -127,7 +123,6 @@ pub struct Member<P, V> {
     agreed: Mutex<BTreeMap<ChainId, Agreed>>,
 }
 
-/// What the operator of a member wants.
 #[derive(Clone, Default)]
 struct Agreed {
     wish: Wish,
@@ -154,12 +149,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
         lock(&self.agreed).clear();
     }
 
-    /// What this member keeps.
     pub const fn vault(&self) -> &V {
         &self.vault
     }
 
-    /// Answers another member, or this one.
     pub async fn answer(&self, from: MemberId, call: Call) -> CallReply {
         let answered = match call {
             Call::Look { chain } => self.holding(&chain).await.map(CallReply::Holds),
@@ -253,9 +246,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
     /// The operator of this member wants other holders, or another threshold. Returns what he wants in numbers: in the
     /// middle of a change the same words would mean something else.
-    ///
-    /// # Errors
-    /// [`CustodyError`] if there are no such holders.
+    /// Fails if there are no such holders.
     pub async fn agree(&self, chain: &ChainId, wish: &Wish) -> Result<Wish, CustodyError> {
         let local = self.look(chain).await?;
         let mut wish = wish.clone();
@@ -611,7 +602,6 @@ fn answers_of_all<T>(
     if missing.is_empty() { Ok(answers) } else { Err(CustodyError::Members(missing)) }
 }
 
-/// Why a reply does not help.
 fn unexpected(reply: CallReply) -> String {
     match reply {
         CallReply::Refused(why) => format!("refuses: {why}"),

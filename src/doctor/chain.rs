@@ -19,7 +19,6 @@ const MOST_TEXT: usize = 200;
 /// A node may be this far behind the height at which its validator votes.
 const BEHIND: u64 = 10;
 
-/// What a node says of its chain.
 struct Node {
     chain: String,
     height: Height,
@@ -28,7 +27,6 @@ struct Node {
 }
 
 /// Compares the watermark of a home with the height of the chain, as the node at this address knows it.
-#[must_use]
 pub fn compare_with_chain(
     rpc: &HostPort,
     chains: &[ChainSettings],

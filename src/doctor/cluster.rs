@@ -47,7 +47,6 @@ enum Unreached {
     Refused(String),
 }
 
-/// What a member told by answering.
 struct Reached {
     /// What TCP and TLS took.
     took: Duration,
@@ -58,7 +57,6 @@ struct Reached {
 /// Connects to each other member as this one, asks for a page that no cosigner has, and leaves. That shows both
 /// certificates to be pinned, and the time of the answer. Only for a home whose node does not run: its members would
 /// take the call for the node's.
-#[must_use]
 pub fn reach_members(
     cluster: &Cluster,
     me: MemberId,
@@ -78,9 +76,7 @@ pub fn reach_members(
 
 /// The other members that do not accept this identity as that of `me`, or do not answer, each with the reason. Asks as
 /// [`reach_members`] does, but with a certificate that is not in use yet: that disturbs no running node.
-///
-/// # Errors
-/// The system's, if nobody can be asked.
+/// Fails if nobody can be asked.
 pub fn refusing_members(
     cluster: &Cluster,
     me: MemberId,
@@ -205,7 +201,6 @@ async fn time_of_answer(stream: TlsStream<TcpStream>) -> Result<SystemTime, Stri
 }
 
 /// Checks what the running node says of itself and of its links. `version` is that of this program.
-#[must_use]
 pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
     let mut findings = vec![if status.version == version {
         Finding::ok(VERSION, format!("the running node is this program, {version}"))

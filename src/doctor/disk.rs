@@ -50,7 +50,6 @@ const REMOTE: [&str; 13] = [
 ];
 
 /// Checks the disk of `state`. `witness` is where the next start expects its witness.
-#[must_use]
 pub fn look_at_disk(state: &Path, witness: Option<&Path>) -> Vec<Finding> {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let written = time_writes(state);
@@ -145,7 +144,6 @@ fn write_times(times: &[Duration]) -> Finding {
     }
 }
 
-/// How a file system is mounted.
 struct Mount<'m> {
     kind: &'m str,
     options: &'m str,

@@ -23,14 +23,11 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Checks clock, swap and core dumps. `node` is the process that runs with the home.
-#[must_use]
 pub fn look_at_machine(node: Option<u32>) -> Vec<Finding> {
     let clock = clock(answer_of("timedatectl").as_deref());
     vec![clock, swap(Path::new("/"), node), core_dumps()]
 }
 
-/// The process that holds the lock on a file.
-#[must_use]
 pub fn lock_holder(file: &Path) -> Option<u32> {
     let file = fs::metadata(file).ok()?;
     let (device, inode) = (file.dev(), file.ino());
@@ -86,7 +83,6 @@ pub(super) fn clock_offset(
     (by >= SECOND).then(|| format!("{} s {side}", by.as_secs()))
 }
 
-/// The finding for such an offset.
 pub(super) fn clock_differs(whose: &str, offset: &str) -> Finding {
     Finding::warning(
         CLOCK,
@@ -173,7 +169,6 @@ mod tests {
     use super::*;
     use crate::doctor::Level;
 
-    /// A directory with these files.
     fn root(files: &[(&str, &str)]) -> tempfile::TempDir {
         let root = tempfile::tempdir().unwrap();
         for (path, text) in files {

@@ -12,7 +12,6 @@ const RECENT_RUNS: usize = 32;
 pub enum InBlock {
     /// The height was not compared, or the node has pruned it.
     Unknown = 0,
-    /// A precommit for the block.
     Commit = 1,
     /// A precommit for no block. It is not missed.
     Nil = 2,
@@ -23,12 +22,9 @@ pub enum InBlock {
 }
 
 impl InBlock {
-    /// All of them.
     pub const ALL: [Self; 5] =
         [Self::Commit, Self::Nil, Self::Absent, Self::NotInSet, Self::Unknown];
 
-    /// Its word in the metrics.
-    #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
             Self::Unknown => "unknown",
@@ -43,9 +39,7 @@ impl InBlock {
 /// Heights that follow each other.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Heights {
-    /// The first one.
     pub from: i64,
-    /// The last one.
     pub to: i64,
 }
 
@@ -73,19 +67,15 @@ pub struct Blocks {
 
 impl Blocks {
     /// The first and the last height that were compared.
-    #[must_use]
     pub fn compared(&self) -> Option<Heights> {
         Some(Heights { from: self.runs.first()?.from, to: self.runs.last()?.to })
     }
 
-    /// What the commit of a height has.
-    #[must_use]
     pub fn at(&self, height: i64) -> InBlock {
         let run = self.runs.get(self.runs.partition_point(|run| run.to < height));
         run.filter(|run| run.from <= height).map_or(InBlock::Unknown, Run::vote)
     }
 
-    /// The heights whose commits have this.
     pub fn with(&self, vote: InBlock) -> impl Iterator<Item = Heights> {
         let runs = self.runs.iter().filter(move |run| run.vote() == vote);
         runs.map(|&Run { from, to, .. }| Heights { from, to })
@@ -106,7 +96,6 @@ impl Blocks {
     }
 
     /// Only what may be new to a member that has asked some seconds ago.
-    #[must_use]
     pub fn recent(&self) -> Self {
         let runs = self.runs.iter().skip(self.runs.len().saturating_sub(RECENT_RUNS));
         Self { runs: runs.copied().collect(), edition: self.edition }

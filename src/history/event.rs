@@ -14,10 +14,8 @@ const LONGEST_TEXT: usize = 400;
 /// One event. Numbers of fields never change: a member may run another release than the one that asks.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 pub struct Event {
-    /// Height.
     #[prost(int64, tag = "1")]
     pub height: i64,
-    /// Round.
     #[prost(int32, tag = "2")]
     pub round: i32,
     /// 1 propose, 2 prevote, 3 precommit.
@@ -26,13 +24,11 @@ pub struct Event {
     /// When it began, by the clock of this member: milliseconds since the Unix epoch.
     #[prost(uint64, tag = "4")]
     pub at: u64,
-    /// What happened.
     #[prost(oneof = "What", tags = "5, 6, 7")]
     #[serde(flatten)]
     pub what: Option<What>,
 }
 
-/// What happened.
 #[derive(Clone, PartialEq, prost::Oneof, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum What {
@@ -47,7 +43,6 @@ pub enum What {
     Written(Written),
 }
 
-/// The answer to a validator.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Answered {
     /// `signed`, `repeated`, `denied`, `failed`, or `given_up`: failed, and the validator goes on without.
@@ -64,7 +59,6 @@ pub struct Answered {
     /// From the request to the answer, in microseconds.
     #[prost(uint32, tag = "4")]
     pub took_us: u32,
-    /// The member that coordinated it.
     #[prost(uint32, tag = "5")]
     pub coordinator: u32,
     /// The vote is for no block.
@@ -76,7 +70,6 @@ pub struct Answered {
     pub no_prevote: bool,
 }
 
-/// How a request was coordinated.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Coordinated {
     /// From the request to the first message to a member, in microseconds; absent if none was asked.
@@ -93,10 +86,8 @@ pub struct Coordinated {
     pub answers: Vec<MemberAnswer>,
 }
 
-/// What one member answered.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct MemberAnswer {
-    /// The member.
     #[prost(uint32, tag = "1")]
     pub member: u32,
     /// How long after the first message of the session, in microseconds; absent without an answer.
@@ -111,7 +102,6 @@ pub struct MemberAnswer {
 /// A synchronous write of the watermark.
 #[derive(Clone, PartialEq, Eq, prost::Message, Serialize, Deserialize)]
 pub struct Written {
-    /// How long it took, in microseconds.
     #[prost(uint32, tag = "1")]
     pub took_us: u32,
 }
@@ -157,7 +147,6 @@ impl Event {
 }
 
 impl Answered {
-    /// Whether a signature left.
     pub(super) fn is_signed(&self) -> bool {
         matches!(self.outcome.as_str(), "signed" | "repeated")
     }

@@ -19,12 +19,9 @@ pub const TOO_LATE_MS: u64 = 5000;
 /// the story.
 const MOST_SHOWN: usize = 200;
 
-/// What a member told.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MemberPart {
-    /// The member.
     pub member: u16,
-    /// What it remembers.
     #[serde(flatten)]
     pub part: Part,
 }
@@ -35,9 +32,7 @@ pub struct MemberPart {
 pub enum Part {
     /// Its events.
     Remembered(Remembered),
-    /// It gave no answer.
     Unreachable {
-        /// Why.
         unreachable: String,
     },
 }
@@ -45,23 +40,18 @@ pub enum Part {
 /// The answer to `cosigner explain`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Explanation {
-    /// The chain.
     pub chain_id: String,
-    /// The height that was asked for.
     pub height: i64,
-    /// The round, if one was asked for.
     pub round: Option<i32>,
     /// One word: `signed`, `nil`, `late`, `asked_late`, `behind`, `never_asked`, `denied`, the reason of a failure, `not_reached`
     /// or `forgotten`; from the blocks also `absent` and `not_in_set`.
     pub verdict: String,
     /// The same in a sentence, with what to do.
     pub text: String,
-    /// What each member did.
     pub members: Vec<MemberPart>,
 }
 
 /// Explains the precommit of a height. The parts may have events of up to [`BEFORE`] heights before it and after it.
-#[must_use]
 pub fn explain(
     chain_id: String,
     height: i64,
@@ -126,7 +116,6 @@ pub(super) struct Verdict {
     pub(super) is_missed: bool,
 }
 
-/// A precommit that was signed.
 pub(super) struct Signed<'m> {
     member: u16,
     pub(super) answered: &'m Answered,
@@ -167,7 +156,6 @@ impl<'m> Record<'m> {
         all.filter(move |(_, event, _)| Some(event.round) == round)
     }
 
-    /// The precommit of a height, if one was signed.
     pub(super) fn signed(&self, height: i64, round: Option<i32>) -> Option<Signed<'m>> {
         let answers = self.of_round(height, round);
         let signed = answers.clone().filter(|(_, _, answered)| answered.is_signed());

@@ -12,7 +12,6 @@ use super::explain::{MemberPart, Record, events, may_be_forgotten, silent};
 pub struct Missed {
     /// The first height that is known: from the blocks, or with a precommit that a member remembers.
     pub since: i64,
-    /// The heights without a precommit.
     pub gaps: Vec<Gap>,
     /// Members that gave no answer: they may have signed more.
     pub no_answer: Vec<u16>,
@@ -30,12 +29,9 @@ pub struct Missed {
     pub unknown: Vec<Heights>,
 }
 
-/// Heights without a precommit.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Gap {
-    /// The first height.
     pub from: i64,
-    /// The last height.
     pub to: i64,
     /// The outcome of the last request for one of them: `denied`, `failed`, `given_up`, or `late`, where the chain had gone on before
     /// the signature; absent if no validator asked.
@@ -44,7 +40,6 @@ pub struct Gap {
 }
 
 /// What the blocks lack, and beyond them the gaps between the precommits that all members together remember.
-#[must_use]
 pub fn missed(members: &[MemberPart], blocks: &Blocks) -> Missed {
     let record = Record::of(members, blocks);
     let (first, remembered) = remembered_gaps(members, &record);

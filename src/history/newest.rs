@@ -9,7 +9,6 @@ use super::blocks::Blocks;
 use super::event::{Answered, Event, What, Written};
 use super::explain::{MemberPart, Record, Verdict, events};
 
-/// Most heights in a strip.
 const HEIGHTS: i64 = 100;
 /// A vote leaves two events: the answer, and that this member took part.
 pub(super) const MOST_EVENTS: usize = 300;
@@ -23,7 +22,6 @@ pub(super) struct Newest(VecDeque<Event>);
 /// One height of a strip.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Vote {
-    /// The height.
     pub height: i64,
     /// The word that `explain` begins with.
     pub verdict: String,
@@ -70,7 +68,6 @@ impl Newest {
 }
 
 /// The newest heights of a chain, from what [`super::History::newest`] gives at each member, and from the blocks.
-#[must_use]
 pub fn strip(members: &[MemberPart], blocks: &Blocks) -> Vec<Vote> {
     let mut heard: BTreeMap<i64, u64> = BTreeMap::new();
     let mut reached = Vec::from_iter(blocks.compared().into_iter().flat_map(|it| [it.from, it.to]));

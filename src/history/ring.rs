@@ -49,12 +49,10 @@ impl Ring {
         }
     }
 
-    /// All events as they are kept.
     pub(super) fn to_vec(&self) -> Vec<u8> {
         self.bytes.iter().copied().collect()
     }
 
-    /// The newest so many events.
     pub(super) fn last(&self, many: usize) -> Vec<Event> {
         let bytes = self.to_vec();
         let events = events_in(&bytes).unwrap_or_default();

@@ -31,7 +31,6 @@ pub struct BootRecordPlaces {
 
 impl BootRecordPlaces {
     /// Looks at the environment and at what was noted. `setting` is `witness_dir` of `cosigner.toml`.
-    #[must_use]
     pub fn of(home: &Home, setting: Option<&Path>) -> Self {
         // systemd joins several by colons.
         let of_unit = variable("RUNTIME_DIRECTORY")
@@ -58,7 +57,6 @@ impl BootRecordPlaces {
 
     /// These, and where another start by this user would have had its own: a node alone has nobody else who remembers, and an
     /// old disk may have another note, or none.
-    #[must_use]
     pub fn all_of_this_user(&self) -> BTreeSet<PathBuf> {
         let user = geteuid().as_raw();
         let mut all: BTreeSet<PathBuf> = self.all().map(Path::to_owned).collect();
@@ -120,10 +118,6 @@ fn shared_memory_of(user: u32) -> PathBuf {
     PathBuf::from(format!("/dev/shm/cosigner-{user}"))
 }
 
-/// Notes that the boot record of a home lies in this directory.
-///
-/// # Errors
-/// The system's.
 pub fn note_boot_record(home: &Home, dir: &Path) -> io::Result<()> {
     if noted(home).is_some_and(|noted| noted == dir) {
         return Ok(());

@@ -31,7 +31,6 @@ struct File {
     left: Vec<Left>,
 }
 
-/// A member that has left.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Left {
@@ -48,26 +47,15 @@ struct Row {
     former: Vec<String>,
 }
 
-/// Why a certificate with its key cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum CertificateKeyError {
-    /// Modes, or the system.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// What is in it.
     #[error("{path}: {why}; move it away and run `cosigner certificate renew`")]
-    Content {
-        /// The file.
-        path: String,
-        /// What is wrong.
-        why: IdentityError,
-    },
+    Content { path: String, why: IdentityError },
 }
 
 /// Reads a member's own certificate with its key: `None` if there is no such file.
-///
-/// # Errors
-/// [`CertificateKeyError`].
 pub fn read_certificate_key(path: &Path) -> Result<Option<Identity>, CertificateKeyError> {
     let bytes = match read_secret_file(path, WHAT, LONGEST_KEY_FILE) {
         Err(SecretFileError::Missing { .. }) => return Ok(None),
@@ -79,18 +67,12 @@ pub fn read_certificate_key(path: &Path) -> Result<Option<Identity>, Certificate
 }
 
 /// Keeps a certificate with its key as the next one of this member. It must have none.
-///
-/// # Errors
-/// The system's.
 pub fn create_next_certificate(home: &Home, identity: &Identity) -> io::Result<()> {
     create(&home.next_certificate_key(), &identity.to_bytes())
 }
 
 /// Makes the next certificate of this member its own, from its next start on. A crash leaves it as the
 /// next one, or done.
-///
-/// # Errors
-/// The system's.
 pub fn use_next_certificate(home: &Home) -> io::Result<()> {
     let path = home.certificate_key();
     std::fs::rename(home.next_certificate_key(), &path)?;
@@ -98,9 +80,7 @@ pub fn use_next_certificate(home: &Home) -> io::Result<()> {
 }
 
 /// What this member accepts as the others' certificates.
-///
-/// # Errors
-/// [`ConfigError`] if the file cannot be read, or is of another cluster.
+/// Fails if the file cannot be read, or is of another cluster.
 pub fn read_certificates(
     home: &Home,
     cluster: &Cluster,
@@ -148,9 +128,6 @@ pub fn read_certificates(
 }
 
 /// Stores what [`read_certificates`] reads. A crash leaves the former file or the new one.
-///
-/// # Errors
-/// The system's.
 pub fn write_certificates(
     home: &Home,
     cluster: &Cluster,

@@ -39,38 +39,23 @@ pub struct HomeLock {
 /// Why a home was refused. All of these are about safety: exit code 3.
 #[derive(Debug, thiserror::Error)]
 pub enum HomeError {
-    /// A directory of the home is gone.
     #[error("{path}: not found{}", if path.ends_with("state") { LOST_STATE } else { NOT_WHOLE }, path = path.display())]
-    Missing {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// Another process uses this home.
+    Missing { path: PathBuf },
     #[error(
         "{path}: another process uses this home (it holds this lock). Two processes with one key or share can \
          double-sign; stop the other one first", path = path.display()
     )]
-    InUse {
-        /// The lock file.
-        path: PathBuf,
-    },
+    InUse { path: PathBuf },
     /// Others on this machine may read or write what they must not, or what this process writes would be out of the
     /// reach of the user whose home it is.
     #[error("{0}")]
     Refused(String),
-    /// The home cannot be looked at.
     #[error("{path}: {source}", path = path.display())]
-    Io {
-        /// Where.
-        path: PathBuf,
-        /// What the system said.
-        source: io::Error,
-    },
+    Io { path: PathBuf, source: io::Error },
 }
 
 impl Home {
     /// What is left for this user on the disk of `state/`, if the system tells.
-    #[must_use]
     pub fn free_bytes(&self) -> Option<u64> {
         let disk = rustix::fs::statvfs(self.state()).ok()?;
         Some(disk.f_bavail.saturating_mul(disk.f_frsize))
@@ -78,7 +63,6 @@ impl Home {
 
     /// A home at this path; a relative one is taken from the working directory, once. No shell has said
     /// what `~` is in `--home=~/x`, nor in a service's environment; a directory that is really called so is meant itself.
-    #[must_use]
     pub fn new(root: &Path) -> Self {
         let user = std::env::home_dir();
         let rest = root.strip_prefix("~").ok().filter(|_| !root.exists());
@@ -87,81 +71,62 @@ impl Home {
         Self { root: std::path::absolute(root).unwrap_or_else(|_| root.to_owned()) }
     }
 
-    /// The directory itself.
-    #[must_use]
     pub fn root(&self) -> &Path {
         &self.root
     }
 
-    /// What this node does.
-    #[must_use]
     pub fn cosigner_toml(&self) -> PathBuf {
         self.root.join("cosigner.toml")
     }
 
-    /// The members.
-    #[must_use]
     pub fn cluster_toml(&self) -> PathBuf {
         self.root.join("cluster.toml")
     }
 
     /// Who this signer is for `noise://` validators, unless `cosigner.toml` says another file.
-    #[must_use]
     pub fn identity_json(&self) -> PathBuf {
         self.root.join("identity.json")
     }
 
     /// The certificates of renewed members, as this one accepts them.
-    #[must_use]
     pub fn certificates_toml(&self) -> PathBuf {
         self.root.join("certificates.toml")
     }
 
     /// This member's certificate with its key, if it was renewed.
-    #[must_use]
     pub fn certificate_key(&self) -> PathBuf {
         self.root.join("certificate.key")
     }
 
-    /// The same that it will have next.
-    #[must_use]
     pub fn next_certificate_key(&self) -> PathBuf {
         self.root.join("next-certificate.key")
     }
 
     /// The identity of a member that has no list of members yet.
-    #[must_use]
     pub fn member_key(&self) -> PathBuf {
         self.root.join("member.key")
     }
 
-    /// The database of identity and shares.
-    #[must_use]
     pub fn keys(&self) -> PathBuf {
         self.root.join("keys")
     }
 
     /// All that must never come back from a backup.
-    #[must_use]
     pub fn state(&self) -> PathBuf {
         self.root.join("state")
     }
 
-    /// The watermark files' directory.
-    #[must_use]
     pub fn watermarks(&self) -> PathBuf {
         self.state().join("watermarks")
     }
 
     /// The database of Raft and of incarnations.
-    #[must_use]
     pub fn state_db(&self) -> PathBuf {
         self.state().join("db")
     }
 
     /// The socket over which the commands of the home's user reach the running node. Beside the lock, where
     /// others cannot come.
-    #[must_use]
     pub fn control_socket(&self) -> PathBuf {
         self.state().join("control")
     }
@@ -171,9 +136,7 @@ impl Home {
     }
 
     /// Reads `cosigner.toml` and lays flags and variables over it.
-    ///
-    /// # Errors
-    /// [`ConfigError`] names file, line and what to do.
+    /// The error names file, line and what to do.
     pub fn settings(&self, overrides: &Overrides) -> Result<Settings, ConfigError> {
         let file = self.cosigner_toml();
         // There may be a PIN in it.
@@ -206,9 +169,6 @@ impl Home {
     }
 
     /// Every setting as it is in force, in the order of the tables in `cosigner.toml`.
-    ///
-    /// # Errors
-    /// [`ConfigError`] as for [`Self::settings`].
     pub fn effective_settings(
         &self,
         overrides: &Overrides,
@@ -218,9 +178,7 @@ impl Home {
     }
 
     /// Reads the member list.
-    ///
-    /// # Errors
-    /// [`ConfigError`] names file, line and what to do.
+    /// The error names file, line and what to do.
     pub fn cluster(&self) -> Result<Cluster, ConfigError> {
         read_cluster(&self.cluster_toml())
     }
@@ -228,9 +186,7 @@ impl Home {
     /// Refuses a home with something secret that others on this machine may read or change:
     /// `cosigner.toml`, `keys/` (a member of a cluster has one), `state/` and all inside. Others may read, but not write, the home
     /// itself and `certificates.toml`, which says who may connect.
-    ///
-    /// # Errors
-    /// [`HomeError::Refused`] with the `chmod` to run, [`HomeError::Missing`].
+    /// [`HomeError::Refused`] names the `chmod` to run.
     pub fn check_modes(&self, of_member: bool) -> Result<(), HomeError> {
         let mut loose = Vec::new();
         look_at(&self.cosigner_toml(), &mut loose)?;
@@ -250,9 +206,6 @@ impl Home {
     }
 
     /// Takes the home for this process, until the lock is dropped.
-    ///
-    /// # Errors
-    /// [`HomeError::InUse`], [`HomeError::Missing`], [`HomeError::Refused`].
     pub fn lock(&self) -> Result<HomeLock, HomeError> {
         self.check_writer()?;
         let path = self.lock_file();
@@ -273,8 +226,6 @@ impl Home {
     }
 
     /// Refuses to write for another user: the node could not use the files.
-    ///
-    /// # Errors
     /// [`HomeError::Refused`] names the user.
     pub fn check_writer(&self) -> Result<(), HomeError> {
         self.check_user(rustix::process::geteuid().as_raw())
@@ -308,9 +259,7 @@ struct Loose {
 }
 
 /// Reads the member list at `file`.
-///
-/// # Errors
-/// [`ConfigError`] names file, line and what to do.
+/// The error names file, line and what to do.
 pub fn read_cluster(file: &Path) -> Result<Cluster, ConfigError> {
     parse_cluster(&read(file)?, file)
 }

@@ -17,15 +17,12 @@ const NAMES: [&str; 2] = ["history-1", "history-2"];
 const LITTLE_SPACE: u64 = 256 << 20;
 
 /// What was stored, the newest first. A crash can have left one that is not whole.
-#[must_use]
 pub fn read_histories(home: &Home) -> Vec<Vec<u8>> {
     files(home).into_iter().rev().filter_map(|(_, path)| fs::read(path).ok()).collect()
 }
 
 /// Stores it in the place of the oldest.
-///
-/// # Errors
-/// The system's, or that there is little room.
+/// Fails also where there is little room.
 pub fn write_history(home: &Home, history: &[u8]) -> io::Result<()> {
     if home.free_bytes().is_some_and(|free| free < LITTLE_SPACE) {
         return Err(io::ErrorKind::StorageFull.into());

@@ -48,7 +48,6 @@ pub struct StoredIncarnations {
     pub seq: u64,
     /// In this boot the operator answers for this disk, this once.
     pub trusted: Option<BootId>,
-    /// The boot in which this disk was proven last.
     pub proven_in: Option<BootId>,
     /// The boot in which this disk was refuted, until it is proven.
     pub refuted: Option<BootId>,
@@ -68,13 +67,11 @@ pub struct IncarnationStore {
 
 impl IncarnationStore {
     /// Goes on after what [`read_incarnations`] has found.
-    #[must_use]
     pub const fn new(store: Store, incarnations: &StoredIncarnations) -> Self {
         Self { store, seq: incarnations.seq }
     }
 
     /// How often the records were written.
-    #[must_use]
     pub const fn seq(&self) -> u64 {
         self.seq
     }
@@ -82,9 +79,6 @@ impl IncarnationStore {
     /// A new incarnation of this member, for a state recovery; durable when it returns. What was a proof until now is
     /// none any more: opening the watermarks writes them once, and that may lift a disk that went back over
     /// what the boot record remembers. Nor does the operator answer for what a state recovery was begun for.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn begin(&mut self, own: Incarnation) -> Result<(), StoreError> {
         let batch = put_incarnation(Batch::new(), own).delete(NAMESPACE, TAG);
         self.write(batch.delete(NAMESPACE, TRUSTED).delete(NAMESPACE, UNTOLD))
@@ -92,26 +86,17 @@ impl IncarnationStore {
 
     /// The same for a disk that the operator answers for and no boot record of this boot knows: its proof stays as a mark that
     /// nothing has spoken against it, also if this start is cut short.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn begin_operator_trusted(&mut self, own: Incarnation) -> Result<(), StoreError> {
         let batch = put_incarnation(Batch::new(), own).put(NAMESPACE, UNTOLD, &[1]);
         self.write(batch.delete(NAMESPACE, TRUSTED))
     }
 
     /// Incarnations of other members; durable when it returns.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn record(&mut self, incarnations: &[SignedIncarnation]) -> Result<(), StoreError> {
         self.write(incarnations.iter().fold(Batch::new(), put_recorded))
     }
 
     /// Forgets those of members that have left, or that have the number of one: another one may begin at 1.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn forget(&mut self, members: &BTreeSet<MemberId>) -> Result<(), StoreError> {
         let without = |batch: Batch, member: &MemberId| batch.delete(NAMESPACE, &recorded(*member));
         self.write(members.iter().fold(Batch::new(), without))
@@ -119,9 +104,6 @@ impl IncarnationStore {
 
     /// This disk is proven: a new tag, and neither lost nor merely trusted any more. Durable when it
     /// returns, and only then to be written into the boot record.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn prove(&mut self, tag: &Tag) -> Result<(), StoreError> {
         let batch = Batch::new().put(NAMESPACE, TAG, &tag.0);
         let batch = match BootId::present() {
@@ -134,18 +116,12 @@ impl IncarnationStore {
     }
 
     /// The boot record of this boot refutes this disk. Each start writes to it, so that the numbers say so less and less.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn refute(&mut self, boot: BootId) -> Result<(), StoreError> {
         self.write(Batch::new().put(NAMESPACE, WENT_BACK, &boot.0))
     }
 
     /// Another process of this member has begun: the boot record of this boot proves this disk no more, and the
     /// next start asks.
-    ///
-    /// # Errors
-    /// The store's.
     pub fn give_up(&mut self) -> Result<(), StoreError> {
         self.write(put_unproven(Batch::new()))
     }
@@ -175,7 +151,6 @@ pub fn put_trusted(batch: Batch, boot: BootId) -> Batch {
     batch.put(NAMESPACE, TRUSTED, &boot.0)
 }
 
-/// Adds to a batch in which boot this disk was proven.
 pub fn put_proven_in(batch: Batch, boot: BootId) -> Batch {
     batch.put(NAMESPACE, PROVEN_IN, &boot.0)
 }
@@ -188,24 +163,16 @@ pub fn put_lost(batch: Batch) -> Batch {
 /// Why a state is not this node's, or not whole. All of these are about safety: exit code 3.
 #[derive(Debug, thiserror::Error)]
 pub enum IncarnationError {
-    /// The database underneath.
     #[error(transparent)]
     Store(#[from] StoreError),
     /// An incarnation that its member did not sign, or under a certificate that is not known as that member's.
     #[error("{0}{damaged}", damaged = if matches!(.0, SignedIncarnationError::OtherCertificate { .. }) { "" } else { ": the record is damaged" })]
     SignedIncarnation(#[from] SignedIncarnationError),
-    /// No record.
     #[error("there is no record of {what}: the state is not whole")]
-    Missing {
-        /// What is missing.
-        what: &'static str,
-    },
-    /// A record of the wrong length.
+    Missing { what: &'static str },
     #[error("the record of {what} has {found} bytes, not {expected}: it is damaged")]
     Damaged {
-        /// What is damaged.
         what: &'static str,
-        /// Length found, in bytes.
         found: usize,
         /// Length of a whole one, in bytes.
         expected: usize,
@@ -221,7 +188,6 @@ const THE_OWNER: &str = "the member that it belongs to";
 
 impl IncarnationError {
     /// Whether the state is lost; else another file of this home does not fit it.
-    #[must_use]
     pub const fn is_lost_state(&self) -> bool {
         !matches!(
             self,
@@ -237,9 +203,7 @@ pub fn put_owner(batch: Batch, me: MemberId, certificate: CertificatePin) -> Bat
 }
 
 /// Refuses the state of anybody but this member with this certificate.
-///
-/// # Errors
-/// [`IncarnationError`] says whose it is.
+/// The error says whose it is.
 pub fn check_owner(
     state: &Store,
     me: MemberId,
@@ -274,9 +238,6 @@ pub fn put_incarnation(batch: Batch, incarnation: Incarnation) -> Batch {
 
 /// Keeps only the incarnations of the members with these certificates: another one may have the number of a member that
 /// has left.
-///
-/// # Errors
-/// The store's.
 pub fn forget_incarnations(state: &Store, certificates: &Certificates) -> Result<(), StoreError> {
     let mut batch = Batch::new();
     for (key, bytes) in state.scan(NAMESPACE, RECORDED..)? {
@@ -309,9 +270,6 @@ fn recorded(member: MemberId) -> Vec<u8> {
 
 /// Reads this node's incarnation, of which there is always one, written with the home, and those
 /// recorded of others.
-///
-/// # Errors
-/// [`IncarnationError`].
 pub fn read_incarnations(
     state: &Store,
     certificates: &Certificates,

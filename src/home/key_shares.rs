@@ -25,7 +25,6 @@ use crate::watermark::{
 pub struct PresentShares {
     /// What all members know of the key.
     pub listed: ClusterKey,
-    /// The share in force.
     pub held: HeldShare,
     /// All generations that are held, if the key is being renewed.
     pub generations: Vec<HeldGeneration>,
@@ -36,14 +35,12 @@ pub struct PresentShares {
 /// What is held of a key, without its secrets.
 #[derive(Clone, Debug, Default)]
 pub struct KnownShares {
-    /// The generations of which there are shares.
     pub held: BTreeMap<Generation, ClusterKey>,
     /// Who had shares before a change of which this member does not know yet all that was signed.
     pub unsettled: Option<BTreeSet<MemberId>>,
 }
 
 /// The generation of a split key that a member list has.
-#[must_use]
 pub fn generation_of(cluster: &Cluster, chain: &ChainId) -> Option<Generation> {
     let key = cluster.keys().get(chain).filter(|key| key.threshold.is_some())?;
     Some(Generation { number: key.generation, setup: cluster.key_hash(chain)? })
@@ -60,16 +57,13 @@ pub struct StoredShares {
     pub unsettled: BTreeMap<ChainId, BTreeSet<MemberId>>,
     /// The keys of the member list whose chains are not in the settings.
     pub unserved: BTreeMap<ChainId, KnownShares>,
-    /// Opens `keys/` again.
     pub cipher: KeysCipher,
 }
 
 /// A home whose node runs, and what opens its `keys/` again.
 #[derive(Clone, Debug)]
 pub struct RunningHome {
-    /// The home.
     pub home: Home,
-    /// Opens `keys/`.
     pub cipher: KeysCipher,
 }
 
@@ -82,9 +76,7 @@ pub struct KeyShares<'h> {
 
 impl RunningHome {
     /// Opens its shares.
-    ///
-    /// # Errors
-    /// If another process or thread has them open, or they cannot be read.
+    /// Fails if another process or thread has them open, or they cannot be read.
     pub fn open(&self) -> Result<KeyShares<'_>, String> {
         let stored = StoredKeys::open(&self.home.keys()).map_err(text)?;
         let keystore = stored.read_again(&self.cipher).map_err(text)?;
@@ -92,9 +84,6 @@ impl RunningHome {
     }
 
     /// What was signed with a chain's key, as its file has it; `None` without one.
-    ///
-    /// # Errors
-    /// If the home cannot be read.
     pub fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, String> {
         let cluster = self.home.cluster().map_err(text)?;
         let Some(key) = cluster.keys().get(chain) else { return Ok(None) };
@@ -102,18 +91,13 @@ impl RunningHome {
     }
 
     /// What others that are new to a chain may take over from this member's settings of it.
-    ///
-    /// # Errors
-    /// If they cannot be read.
     pub fn settings_of(&self, chain: &ChainId) -> Result<String, String> {
         let path = self.home.cosigner_toml();
         shared_settings(&read_text(&path).map_err(text)?, &path, chain).map_err(text)
     }
 
     /// Takes that over for a chain that was added to `cosigner.toml` with its first share.
-    ///
-    /// # Errors
-    /// If the file could not be read with it, or written.
+    /// Fails if the file could not be read with it, or written.
     pub fn take_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), String> {
         let path = self.home.cosigner_toml();
         let present = read_text(&path).map_err(text)?;
@@ -124,9 +108,6 @@ impl RunningHome {
     }
 
     /// Makes a watermark durable: what has been read may not be on the disk yet.
-    ///
-    /// # Errors
-    /// If the disk refuses.
     pub fn sync_watermark(&self, chain: &ChainId, key: &KeyId) -> Result<(), String> {
         sync(&self.home.watermarks().join(file_name(chain, key))).map_err(text)
     }
@@ -134,25 +115,17 @@ impl RunningHome {
 
 impl KeyShares<'_> {
     /// Overwrites what was removed, which could still be read from the disk.
-    ///
-    /// # Errors
-    /// If the disk refuses. The shares are whole then.
+    /// Fails if the disk refuses. The shares are whole then.
     pub fn purge(self) -> Result<(), String> {
         self.keystore.purge().map_err(text)
     }
 
-    /// Of which generations there are shares.
-    ///
-    /// # Errors
-    /// If the home cannot be read.
     pub fn known(&self, cluster: &Cluster, chain: &ChainId) -> Result<KnownShares, String> {
         known_shares(&self.keystore, cluster, chain).map_err(text)
     }
 
     /// The shares of a chain's key; `None` if other members have it.
-    ///
-    /// # Errors
-    /// If there are none, or the home cannot be read.
+    /// Fails if there are none, or the home cannot be read.
     pub fn present(&self, chain: &ChainId) -> Result<Option<PresentShares>, String> {
         let cluster = self.home.cluster().map_err(text)?;
         let listed = cluster.keys().get(chain);
@@ -168,9 +141,6 @@ impl KeyShares<'_> {
     }
 
     /// The share with this public half, in force or not.
-    ///
-    /// # Errors
-    /// If the home cannot be read.
     pub fn share(&self, chain: &ChainId, public: &[u8]) -> Result<Option<SigningShare>, String> {
         let Some(PresentShares { held, generations, .. }) = self.present(chain)? else {
             return Ok(None);
@@ -182,9 +152,7 @@ impl KeyShares<'_> {
 
     /// Stores a share of one more generation beside the others. Of a key that is new here, the watermark comes first:
     /// nothing up to `last_signed` is signed with it.
-    ///
-    /// # Errors
-    /// If the share does not fit, or the disk refuses.
+    /// Fails if the share does not fit, or the disk refuses.
     pub fn hold(
         &self,
         key: ClusterKey,
@@ -219,9 +187,7 @@ impl KeyShares<'_> {
 
     /// Puts a generation in force, with this edition of the member list. A chain that is new here gets its place at the end
     /// of `cosigner.toml`, if this member has a share. Returns why that could not be written.
-    ///
-    /// # Errors
-    /// If nothing has changed.
+    /// Fails if nothing has changed.
     pub fn put_in_force(
         &self,
         key: ClusterKey,
@@ -266,9 +232,7 @@ impl KeyShares<'_> {
     }
 
     /// Wipes the shares of all generations before the one in force, which must be this one.
-    ///
-    /// # Errors
-    /// If another one is in force by now, or the disk refuses.
+    /// Fails if another one is in force by now, or the disk refuses.
     pub fn forget_former(&self, chain: &ChainId, generation: Generation) -> Result<(), String> {
         let cluster = self.home.cluster().map_err(text)?;
         if generation_of(&cluster, chain) != Some(generation) {
@@ -282,9 +246,7 @@ impl KeyShares<'_> {
 
     /// Members join or leave: writes the next edition of the list, and seals the shares to it. Returns the list with the
     /// addresses that this member uses.
-    ///
-    /// # Errors
-    /// If that cannot be, or the disk refuses.
+    /// Fails if that cannot be, or the disk refuses.
     pub fn change_members(&self, change: &MemberChange) -> Result<Cluster, String> {
         let cluster = self.home.cluster().map_err(text)?;
         let settings = self.home.settings(&Overrides::default()).map_err(text)?;
@@ -299,9 +261,6 @@ impl KeyShares<'_> {
     }
 
     /// Takes over the records of others of a key whose chain no process serves.
-    ///
-    /// # Errors
-    /// If the disk refuses.
     pub fn take_over(
         &self,
         chain: &ChainId,
@@ -326,9 +285,6 @@ impl KeyShares<'_> {
     }
 
     /// This member knows all that was signed with shares that other members had.
-    ///
-    /// # Errors
-    /// If the disk refuses.
     pub fn settle(&self, chain: &ChainId) -> Result<(), String> {
         self.keystore.set_unsettled(chain, None).map_err(text)
     }
@@ -388,7 +344,6 @@ impl KeyShares<'_> {
     }
 }
 
-/// Of which generations of a key there are shares.
 pub(super) fn known_shares(
     keystore: &Keystore,
     cluster: &Cluster,

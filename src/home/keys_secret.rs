@@ -18,9 +18,7 @@ const LONGEST_SECRET: usize = 4096;
 const CREDENTIALS: &str = "CREDENTIALS_DIRECTORY";
 
 /// Opens a member's `keys/`. If the settings say so, it reads its secret, or asks for it.
-///
-/// # Errors
-/// [`LoadError`] if they are another member's, cannot be opened, or are not encrypted as the settings say.
+/// Fails if they are another member's, cannot be opened, or are not encrypted as the settings say.
 pub fn open_keys(home: &Home, node: &NodeSettings) -> Result<Keystore, LoadError> {
     let stored = StoredKeys::open(&home.keys())?;
     let shown = home.keys();
@@ -52,9 +50,7 @@ pub fn open_keys(home: &Home, node: &NodeSettings) -> Result<Keystore, LoadError
 }
 
 /// The secret of an encrypted `keys/`; a person is asked this question.
-///
-/// # Errors
-/// [`LoadError::Config`] if it is not there, [`LoadError::KeysSecret`] if its file cannot be used.
+/// Fails with [`LoadError::Config`] if it is not there, [`LoadError::KeysSecret`] if its file cannot be used.
 pub fn read_keys_secret(
     source: &KeysSecret,
     question: &str,

@@ -40,7 +40,6 @@ pub use service::{LoadedService, LoadedServiceKey};
 
 impl LoadedChain {
     /// Whether another signer may have signed for it since.
-    #[must_use]
     pub fn is_handed_over(&self) -> bool {
         match &self.watermark {
             LoadedWatermark::Whole(file) => file.record().elsewhere().is_some(),
@@ -54,9 +53,7 @@ impl LoadedChain {
 
 /// A home, opened and checked as a whole.
 pub struct Loaded {
-    /// Where it is.
     pub home: Home,
-    /// What to do.
     pub settings: Settings,
     /// This node among others; `None` if it signs alone.
     pub membership: Option<Membership>,
@@ -75,7 +72,6 @@ pub struct Loaded {
 pub struct Membership {
     /// The members; `node.addresses` of the settings already applied.
     pub cluster: Cluster,
-    /// Which of them this node is.
     pub me: MemberId,
     /// Signs its incarnations. It has the certificate of the member list, unless this machine has taken the place of a
     /// lost one.
@@ -86,7 +82,6 @@ pub struct Membership {
     pub certificates: Certificates,
     /// What this node binds for the others.
     pub listen: SocketAddr,
-    /// The database of Raft and incarnations.
     pub state: Store,
     /// The incarnations of this disk and of others', as they were recorded last.
     pub incarnations: StoredIncarnations,
@@ -97,7 +92,6 @@ pub struct Membership {
 impl Membership {
     /// This node's certificate in the member list. It names its state and its boot record, whatever certificates it has
     /// had since.
-    #[must_use]
     pub fn name(&self) -> CertificatePin {
         let listed = self.cluster.members().get(&self.me);
         listed.map_or_else(|| self.identity.pin(), |it| it.certificate)
@@ -108,11 +102,8 @@ impl Membership {
 pub struct LoadedChain {
     /// From `cosigner.toml`.
     pub settings: ChainSettings,
-    /// The validator's public key.
     pub public_key: PublicKey,
-    /// Where the private half is.
     pub key: LoadedKey,
-    /// The watermark file.
     pub watermark: LoadedWatermark,
 }
 
@@ -135,7 +126,6 @@ pub enum LoadedWatermark {
 pub enum LoadedKey {
     /// A share, compared with the member list.
     Share(HeldShare),
-    /// All of it.
     Whole {
         /// The key. Its calls block.
         key: Box<dyn WholeKey>,
@@ -149,9 +139,7 @@ pub enum LoadedKey {
 /// Opens a home as `start` does. Signs nothing and opens no socket. A whole key's backend is asked for
 /// its public key where that is not known; where it is, a token or a file that is missing is left to the
 /// key's own thread.
-///
-/// # Errors
-/// [`LoadError`] says what is wrong in which file, and what to do.
+/// The error says what is wrong in which file, and what to do.
 pub fn load(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
     let settings = home.settings(overrides)?;
     home.check_modes(settings.node.is_some())?;
@@ -186,9 +174,6 @@ pub fn load(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
 }
 
 /// Checks what people write in a home that a node runs with: settings, member list, modes.
-///
-/// # Errors
-/// [`LoadError`] as for [`load`].
 pub fn read_beside(home: &Home, overrides: &Overrides) -> Result<(), LoadError> {
     let settings = home.settings(overrides)?;
     home.check_modes(settings.node.is_some())?;
@@ -204,7 +189,6 @@ pub fn read_beside(home: &Home, overrides: &Overrides) -> Result<(), LoadError> 
 
 /// What a member knows of all members, without its keys and its state.
 pub struct KnownMembers {
-    /// This member.
     pub me: MemberId,
     /// The members; `node.addresses` of the settings already applied.
     pub cluster: Cluster,
@@ -213,9 +197,6 @@ pub struct KnownMembers {
 }
 
 /// What a member knows of the others; `None` for a node alone. Works while the node runs.
-///
-/// # Errors
-/// [`LoadError`] as for [`load`].
 pub fn known_members(home: &Home) -> Result<Option<KnownMembers>, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     let Some(node) = &settings.node else { return Ok(None) };
@@ -244,9 +225,6 @@ pub struct TakenState {
 impl TakenState {
     /// To be called before a watermark is written: the next start asks the other cosigners (I8), also from a disk that
     /// was put back to before this.
-    ///
-    /// # Errors
-    /// [`LoadError::State`], [`LoadError::BootRecord`].
     pub fn before_writing(&self) -> Result<(), LoadError> {
         if let Some((pin, places)) = &self.boot_record {
             // One that cannot be opened proves nothing, or another process' disk.
@@ -258,7 +236,6 @@ impl TakenState {
 
     /// Whether this boot has proven the disk by a witness that this command does not find, as in a container without that
     /// directory. What [`Self::before_writing`] could not disown goes on proving an older copy of the disk.
-    #[must_use]
     pub fn misses_boot_record(&self) -> bool {
         let Some((pin, places)) = &self.boot_record else { return false };
         let proven_in = self.incarnations.as_ref().and_then(|known| known.proven_in);
@@ -267,9 +244,6 @@ impl TakenState {
     }
 
     /// To be called before a watermark is made by the operator's word: `disk_is_never_restored` says nothing of that.
-    ///
-    /// # Errors
-    /// [`LoadError::State`].
     pub fn before_making(&self) -> Result<(), LoadError> {
         self.commit(put_made_anew(Batch::new()))
     }
@@ -283,9 +257,6 @@ impl TakenState {
 
 /// Takes a home's state for this process and checks, without opening the shares, that it is this
 /// node's own.
-///
-/// # Errors
-/// [`LoadError`] as for [`load`].
 pub fn take_state(home: &Home) -> Result<TakenState, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     home.check_modes(settings.node.is_some())?;
@@ -307,9 +278,6 @@ pub fn take_state(home: &Home) -> Result<TakenState, LoadError> {
 }
 
 /// Who a home says that it is, by its keys and its member list, without its state; `None` for a node alone.
-///
-/// # Errors
-/// [`LoadError`] as for [`load`].
 pub fn identity_of(home: &Home) -> Result<Option<(MemberId, CertificatePin)>, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     let Some(node) = &settings.node else { return Ok(None) };
@@ -322,9 +290,6 @@ pub fn identity_of(home: &Home) -> Result<Option<(MemberId, CertificatePin)>, Lo
 
 /// The validator's public key of each chain of a home, without its lock: from `cluster.toml`, else
 /// where `cosigner.toml` pins it, else from the key's backend itself.
-///
-/// # Errors
-/// [`LoadError`].
 pub fn consensus_keys(home: &Home) -> Result<BTreeMap<ChainId, PublicKey>, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     if settings.node.is_some() {

@@ -13,7 +13,6 @@ const NOTE: &str = "lost_writes";
 
 /// How often watermark files had been written, of which this disk was found to have older ones. Those that were raised since
 /// have higher numbers.
-#[must_use]
 pub fn noted_lost_writes(home: &Home) -> BTreeMap<String, u64> {
     let text = std::fs::read_to_string(home.state().join(NOTE)).unwrap_or_default();
     let entry = |line: &str| {
@@ -23,10 +22,6 @@ pub fn noted_lost_writes(home: &Home) -> BTreeMap<String, u64> {
     text.lines().filter_map(entry).collect()
 }
 
-/// Notes more of them.
-///
-/// # Errors
-/// The system's.
 pub fn note_lost_writes(home: &Home, lost: BTreeMap<String, u64>) -> io::Result<()> {
     let mut noted = noted_lost_writes(home);
     noted.extend(lost);

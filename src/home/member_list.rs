@@ -15,7 +15,6 @@ use crate::watermark::{Fault, peek};
 use super::load::{certificates, moved};
 use super::{Home, HomeLock, LoadError, forget_incarnations, open_keys, write_certificates};
 
-/// Who joins or leaves.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum MemberChange {
@@ -25,22 +24,18 @@ pub enum MemberChange {
     Remove(Vec<MemberId>),
 }
 
-/// A member that joins.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct NewMember {
     /// `host:port` where the others reach it.
     pub address: String,
-    /// The pin of its certificate.
     pub certificate: CertificatePin,
 }
 
 impl MemberChange {
     /// The next edition of a list, for member `me`; `None` if the list has all that join and none that leave. `known` are the
     /// certificates that the members of the list have, and had.
-    ///
-    /// # Errors
-    /// A sentence that says why this cannot be.
+    /// Fails with a sentence that says why this cannot be.
     pub fn apply(
         &self,
         list: &Cluster,
@@ -80,7 +75,6 @@ impl MemberChange {
         Ok((next.members() != list.members()).then_some(next))
     }
 
-    /// What there is after this change.
     pub(super) fn next_list(
         &self,
         home: &Home,
@@ -102,7 +96,6 @@ impl MemberChange {
     }
 }
 
-/// The next edition of the list.
 pub(super) struct NextList {
     list: Cluster,
     /// The same with the addresses of the settings, as the next start would use it.
@@ -122,16 +115,13 @@ fn has_ended(home: &Home, key: &ClusterKey) -> bool {
 }
 
 /// Around a whole key no member joins or leaves. So the key of a chain that has ended leaves the list when they do.
-#[must_use]
 pub fn without_ended_whole_keys(home: &Home, list: &Cluster) -> Cluster {
     let ended = list.keys().values().filter(|key| key.threshold.is_none() && has_ended(home, key));
     ended.fold(list.clone(), |list, key| list.without_key(&key.chain))
 }
 
 /// The next edition of the list, without the key of a chain that has ended.
-///
-/// # Errors
-/// A sentence that says why it cannot go.
+/// Fails with a sentence that says why it cannot go.
 pub fn list_without_key(home: &Home, list: Cluster, chain: &ChainId) -> Result<Cluster, String> {
     let key =
         list.keys().get(chain).ok_or_else(|| format!("the list has no key of chain {chain}"))?;
@@ -179,9 +169,7 @@ pub(super) fn write_member_list(
 
 /// Changes the list of a home that no process uses. What is stored of members that have left goes: their numbers may be
 /// given to others.
-///
-/// # Errors
-/// [`LoadError`] if that cannot be, or the disk refuses.
+/// Fails if that cannot be, or the disk refuses.
 pub fn change_member_list(
     home: &Home,
     _lock: &HomeLock,

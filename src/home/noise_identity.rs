@@ -20,24 +20,17 @@ pub enum NoiseIdentityError {
     /// No such file, and a validator that needs it.
     #[error("{0}")]
     Missing(String),
-    /// Modes, or the system.
     #[error(transparent)]
     File(#[from] SecretFileError),
-    /// What is in it.
     #[error("{0}")]
     Content(String),
-    /// A new identity where there is one.
     #[error("{0}")]
     Exists(String),
-    /// It could not be written.
     #[error("{path}: cannot be written: {1}", path = .0.display())]
     Write(PathBuf, #[source] io::Error),
 }
 
 /// Reads the identity file of a home; one that others may read or change is refused.
-///
-/// # Errors
-/// [`NoiseIdentityError`].
 pub fn read_noise_identity(path: &Path, home: &Path) -> Result<Identity, NoiseIdentityError> {
     let text = read_secret_file(path, WHAT, LONGEST_FILE).map_err(|error| match error {
         SecretFileError::Missing { path, .. } => NoiseIdentityError::Missing(format!(
@@ -58,9 +51,6 @@ fn unreadable(path: &Path, why: impl Display) -> NoiseIdentityError {
 }
 
 /// Makes an identity and writes its file, which must not be there.
-///
-/// # Errors
-/// [`NoiseIdentityError`].
 pub fn create_noise_identity(path: &Path) -> Result<Identity, NoiseIdentityError> {
     let identity = Identity::generate().map_err(|why| unreadable(path, why))?;
     let written = write_new(path, identity.render().as_bytes());

@@ -48,7 +48,6 @@ pub enum SecretKind {
     Passphrase,
 }
 
-/// The key of the records.
 #[derive(Clone)]
 pub(super) struct RecordCipher(ChaCha20Poly1305);
 
@@ -116,7 +115,6 @@ impl RecordCipher {
         Ok(Self(ChaCha20Poly1305::new(&Key::from(*key))))
     }
 
-    /// The stored form of a value.
     pub(super) fn encrypt(&self, place: &[u8], value: &[u8]) -> Result<Vec<u8>, KeystoreError> {
         let nonce = random::<NONCE_BYTES>()?;
         // With its capacity, the tag's too, from the start: growing would leave copies of the value behind.

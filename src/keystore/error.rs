@@ -8,18 +8,10 @@ use crate::store::StoreError;
 /// code 3.
 #[derive(Debug, thiserror::Error)]
 pub enum KeystoreError {
-    /// The database underneath.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The directory is missing, damaged or in use.
     #[error("{path}: {source}{}", restore(source), path = path.display())]
-    Open {
-        /// The directory.
-        path: PathBuf,
-        /// Why.
-        source: StoreError,
-    },
-    /// It is encrypted with another secret.
+    Open { path: PathBuf, source: StoreError },
     #[error(
         "{path} is encrypted with another secret than the one given. Put the right one back; to change the secret, run \
          `cosigner keys encrypt --old-secret …`. Without its secret the share in it is lost", path = .0.display()

@@ -24,17 +24,13 @@ pub(super) const UNSETTLED: &str = "unsettled";
 pub struct HeldGeneration {
     /// The key as a member list has it.
     pub key: ClusterKey,
-    /// Hash of members and key.
     pub setup: SetupHash,
-    /// The secret.
     pub share: SigningShare,
 }
 
 impl Keystore {
     /// Stores a share of the generation in `next` beside that in force, which is the one in `cluster`.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the share is not this member's, or the disk refuses.
+    /// Fails if the share is not this member's, or the disk refuses.
     pub fn hold(
         &self,
         cluster: &Cluster,
@@ -81,9 +77,7 @@ impl Keystore {
 
     /// All generations of the chain's key in this list that were stored beside others; of any key if the list has none.
     /// Empty if it was never renewed, or if that is finished.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if one is damaged or cannot be read.
+    /// Fails if one is damaged or cannot be read.
     pub fn generations(
         &self,
         cluster: &Cluster,
@@ -109,9 +103,6 @@ impl Keystore {
 
     /// The members that had shares before a change of which this one does not know yet all that was signed; `None` if it
     /// knows. A release before has stored that there are some, not who.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if it cannot be read.
     pub fn unsettled(&self, chain: &ChainId) -> Result<Option<BTreeSet<MemberId>>, KeystoreError> {
         let stored = self.records.get(UNSETTLED, chain.as_str().as_bytes())?;
         let members = |bytes: Zeroizing<Vec<u8>>| {
@@ -124,10 +115,6 @@ impl Keystore {
         stored.map(|bytes| members(bytes).ok_or_else(damaged)).transpose()
     }
 
-    /// Stores that.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the disk refuses.
     pub fn set_unsettled(
         &self,
         chain: &ChainId,
@@ -145,9 +132,7 @@ impl Keystore {
     }
 
     /// Checks that no key of this list is being renewed, and that no change of its holders is open.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] names the chain where it is.
+    /// The error names the chain where it is.
     pub fn check_finished(&self, cluster: &Cluster) -> Result<(), KeystoreError> {
         for chain in cluster.keys().keys() {
             if self.unsettled(chain)?.is_some() || !self.all_generations(chain)?.is_empty() {
@@ -161,9 +146,6 @@ impl Keystore {
     }
 
     /// Only members without this one have the key now: removes all shares of it.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the disk refuses.
     pub fn forget_all(&self, chain: &ChainId) -> Result<(), KeystoreError> {
         let name_of_chain = chain.as_str().as_bytes();
         let mut batch = Batch::new().delete(SHARES, name_of_chain).delete(UNSETTLED, name_of_chain);
@@ -188,9 +170,7 @@ impl Keystore {
     }
 
     /// Only the share of the generation in `cluster` remains, and later ones of the same key.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if there is none, or the disk refuses.
+    /// Fails if there is none, or the disk refuses.
     pub fn forget_earlier(&self, cluster: &Cluster, chain: &ChainId) -> Result<(), KeystoreError> {
         let present = self.held(cluster, chain)?;
         let sealed = super::sealed(self.me(), cluster, chain, &present.share)?;

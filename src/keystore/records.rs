@@ -62,7 +62,6 @@ impl Records {
         Ok(self.cipher.clone().zip(read_head(&self.store)?))
     }
 
-    /// The key of the values.
     pub(super) fn cipher(&self) -> Option<RecordCipher> {
         self.cipher.clone()
     }
@@ -105,7 +104,6 @@ impl Records {
         Ok(self.store.commit_blocking(batch)?)
     }
 
-    /// Every record, whatever it is for.
     pub(super) fn everything(&self) -> Result<Vec<Record>, KeystoreError> {
         let mut all = Vec::new();
         for (namespace, (name, stored)) in self.store.everything()? {

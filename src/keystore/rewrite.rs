@@ -22,18 +22,14 @@ use crate::store::{Batch, StoreError};
 
 impl Keystore {
     /// Writes all of `keys/` anew, encrypted with this secret, or in clear. Nobody else may use it meanwhile.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the secret is too short, or the disk refuses. `keys/` is whole then, as it was or anew.
+    /// Fails if the secret is too short, or the disk refuses. `keys/` is whole then, as it was or anew.
     pub fn rewrite(self, secret: Option<(&[u8], SecretKind)>) -> Result<(), KeystoreError> {
         let read = |beside: &StoredKeys| beside.read(secret.map(|(secret, _)| secret));
         self.replace(|beside| Records::create(beside, secret), read)
     }
 
     /// Writes all of `keys/` anew as it is, so that what was removed from it cannot be read from the disk any more.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if the disk refuses. `keys/` is whole then, as it was or anew.
+    /// Fails if the disk refuses. `keys/` is whole then, as it was or anew.
     pub fn purge(self) -> Result<(), KeystoreError> {
         let (cipher, encryption) = (self.cipher(), self.records.encryption()?);
         let create = |beside: &Path| Records::create_with(beside, encryption);
@@ -110,9 +106,6 @@ pub(super) fn exchange(path: &Path) -> Result<(), KeystoreError> {
 
 /// Removes the database that is not in use any more, if there is one. It is overwritten first: most file systems leave
 /// the content of removed files on the disk.
-///
-/// # Errors
-/// [`KeystoreError`] if the disk refuses.
 pub fn remove_former(path: &Path) -> Result<(), KeystoreError> {
     let former = beside(path);
     if !former.try_exists().map_err(failed("look at", &former))? {

@@ -45,19 +45,16 @@ pub const LONGEST_SHARE_FILE: usize = 1 << 20;
 /// Whom a share is for: open to read, and authentic once the file is opened.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShareHead {
-    /// The member.
     pub member: MemberId,
     /// Hash of the members that it belongs to.
     pub members: SetupHash,
     /// Edition of the member list inside.
     pub serial: u64,
-    /// The chain.
     pub chain: ChainId,
 }
 
 /// What a member needs to serve one more chain. The share is wiped when this is dropped.
 pub struct ShareContent {
-    /// The share's bytes.
     pub share: Zeroizing<[u8; 32]>,
     /// The watermark to begin with, as `watermark` writes it; empty if the file brings none.
     pub floor: Vec<u8>,
@@ -70,10 +67,8 @@ pub struct ShareContent {
 /// Why a share file was not written, or not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ShareFileError {
-    /// Something else.
     #[error("this is no share file of `cosigner`")]
     NotOne,
-    /// From a later release.
     #[error("this share file is of a format that is not known here; use the release that wrote it")]
     Version,
     /// With other line ends, or a byte-order mark.
@@ -81,19 +76,15 @@ pub enum ShareFileError {
         "this share file was copied as text, which damages it: copy it again from where it was written, in binary mode"
     )]
     AsText,
-    /// Cut off or changed on the way.
     #[error("this share file is damaged: copy it again from where it was written")]
     Damaged,
-    /// The seal does not open.
     #[error("the passphrase is not the one that this file was written with")]
     Passphrase,
     /// Whoever has the file can try passphrases without end.
     #[error("a passphrase has at least {SHORTEST_PASSPHRASE} characters; this one has {0}")]
     Short(usize),
-    /// Too much to be carried.
     #[error("the member list is too long for a share file")]
     TooLong,
-    /// No randomness.
     #[error("no randomness from the system: {0}")]
     Randomness(getrandom::Error),
     /// Not enough memory, most likely.
@@ -102,9 +93,6 @@ pub enum ShareFileError {
 }
 
 /// Refuses a passphrase that could be found by trying.
-///
-/// # Errors
-/// [`ShareFileError::Short`].
 pub fn check_passphrase(passphrase: &str) -> Result<(), ShareFileError> {
     match passphrase.chars().count() {
         count if count < SHORTEST_PASSPHRASE => Err(ShareFileError::Short(count)),
@@ -112,10 +100,6 @@ pub fn check_passphrase(passphrase: &str) -> Result<(), ShareFileError> {
     }
 }
 
-/// The bytes of a share file.
-///
-/// # Errors
-/// [`ShareFileError`].
 pub fn seal_share(
     head: &ShareHead,
     content: &ShareContent,
@@ -138,17 +122,11 @@ pub fn seal_share(
 }
 
 /// Whom a share file is for. Not authentic before [`open_share`] has opened it.
-///
-/// # Errors
-/// [`ShareFileError`] if it is none, of another version, or damaged.
+/// Fails if it is none, of another version, or damaged.
 pub fn read_head(file: &[u8]) -> Result<ShareHead, ShareFileError> {
     take_apart(file).map(|parts| parts.head)
 }
 
-/// Opens a share file.
-///
-/// # Errors
-/// [`ShareFileError`].
 pub fn open_share(
     file: &[u8],
     passphrase: &str,

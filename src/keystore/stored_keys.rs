@@ -24,9 +24,7 @@ pub struct StoredKeys {
 
 impl StoredKeys {
     /// Opens the database of `keys/`.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if it is missing, damaged, in use or readable by others.
+    /// Fails if it is missing, damaged, in use or readable by others.
     pub fn open(path: &Path) -> Result<Self, KeystoreError> {
         let store = Store::open(path)
             .map_err(|source| KeystoreError::Open { path: path.to_owned(), source })?;
@@ -35,32 +33,24 @@ impl StoredKeys {
     }
 
     /// Whether it takes a secret to read it.
-    #[must_use]
     pub const fn is_encrypted(&self) -> bool {
         self.head.is_some()
     }
 
     /// Whether this member does not know yet all that was signed before the holders of a key changed. Needs no secret.
-    ///
-    /// # Errors
-    /// [`KeystoreError`] if it cannot be read.
     pub fn is_unsettled(&self, chain: &ChainId) -> Result<bool, KeystoreError> {
         Ok(self.store.get(UNSETTLED, chain.as_str().as_bytes())?.is_some())
     }
 
     /// Reads it once more.
-    ///
-    /// # Errors
-    /// [`KeystoreError::Unfit`] if it is not encrypted as it was, or something is damaged.
+    /// Fails with [`KeystoreError::Unfit`] if it is not encrypted as it was, or something is damaged.
     pub fn read_again(&self, cipher: &KeysCipher) -> Result<Keystore, KeystoreError> {
         Keystore::read(&self.path, Records::new(self.store.clone(), cipher.0.clone()))
     }
 
     /// Reads it, with its secret if it is encrypted.
-    ///
-    /// # Errors
-    /// [`KeystoreError::WrongSecret`], or [`KeystoreError::Unfit`] if a secret is missing or not needed, or something
-    /// is damaged.
+    /// Fails with [`KeystoreError::WrongSecret`], or [`KeystoreError::Unfit`] if a secret is missing or not needed, or
+    /// something is damaged.
     pub fn read(&self, secret: Option<&[u8]>) -> Result<Keystore, KeystoreError> {
         let cipher = match (&self.head, secret) {
             (None, None) => None,
@@ -79,8 +69,6 @@ impl StoredKeys {
 }
 
 impl Keystore {
-    /// What opens `keys/` again.
-    #[must_use]
     pub fn cipher(&self) -> KeysCipher {
         KeysCipher(self.records.cipher())
     }

@@ -18,7 +18,6 @@ use super::process::{LOOK, complete, ended, failed, last_lines, start, temporary
 use super::throwaway::free_address;
 use super::{CHAIN, write_throwaway_key};
 
-/// How long an election may take.
 const ELECTION: Duration = Duration::from_secs(30);
 /// How long a member may take to end before it is killed.
 const GOODBYE: Duration = Duration::from_secs(5);
@@ -44,7 +43,6 @@ struct Member {
 /// What the cosigners logged about one precommit.
 #[derive(Debug, Default)]
 pub(super) struct Signed {
-    /// Who gave a share.
     pub(super) shares_of: Vec<u16>,
     /// From the request to the reply, at the cosigner that holds the validator's connection.
     pub(super) total_ms: Option<f64>,
@@ -108,7 +106,6 @@ impl Cluster {
         command
     }
 
-    /// Starts a member that does not run.
     pub(super) fn start_member(&mut self, id: u16) -> io::Result<()> {
         let mut command = self.command();
         let Some(member) = self.members.get_mut(&id) else { return Ok(()) };

@@ -49,7 +49,6 @@ impl Comet {
         &self.signer_address
     }
 
-    /// The chain's only key.
     pub(super) fn key_file(&self) -> PathBuf {
         self.home.path().join("config/priv_validator_key.json")
     }
@@ -68,7 +67,6 @@ impl Comet {
         Ok(())
     }
 
-    /// Waits for the commit of this height.
     pub(super) async fn committed(&mut self, height: i64) -> io::Result<Row> {
         let late = format!("no block at height {height}");
         let look = || self.commit(height).map(Ok).or_else(|| self.trouble().map(Err));

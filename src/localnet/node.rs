@@ -27,7 +27,6 @@ pub const READ_WRITE: Duration = Duration::from_secs(5);
 pub const PING: Duration = Duration::from_millis(3333);
 /// Between two tries of one request.
 pub const RETRY: Duration = Duration::from_millis(100);
-/// Tries of one request.
 pub const TRIES: u32 = 50;
 
 /// A node that has, or will have, one signer.
@@ -49,22 +48,18 @@ pub enum Fault {
     /// The first in the backlog is no signer, or is dead.
     #[error("handshake: {0}")]
     Handshake(String),
-    /// Not within [`READ_WRITE`].
     #[error("no answer within {} s", READ_WRITE.as_secs())]
     Timeout,
     /// The signer closed the connection; a node notices at its next write.
     #[error("end of stream")]
     EndOfStream,
-    /// The socket failed.
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// The stream is out of step.
     #[error(transparent)]
     Framing(#[from] FramingError),
-    /// Not a privval message.
     #[error("the reply does not decode: {0}")]
     Undecodable(#[from] prost::DecodeError),
-    /// A reply to something else.
     #[error("unexpected reply {0}")]
     Unexpected(String),
 }
@@ -85,10 +80,8 @@ pub enum Outcome {
     Unanswered(String),
 }
 
-/// A request with all its tries.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Asked {
-    /// How it ended.
     pub outcome: Outcome,
     /// Tries after the first.
     pub retries: u32,
@@ -99,21 +92,17 @@ pub struct Asked {
 impl Node {
     /// Listens on `tcp://host:port` (port 0: any), `unix://path` (a stale socket file is removed) or
     /// `noise://signer@ip:port`.
-    ///
-    /// # Errors
-    /// If the address is of another form or cannot be listened on.
+    /// Fails if the address is of another form or cannot be listened on.
     pub async fn listen(address: &str, chain: &str) -> std::io::Result<Self> {
         let bound = Bound::bind(address).await?;
         let last_exchange = Instant::now();
         Ok(Self { chain: chain.to_owned(), bound, wire: None, accepted: 0, last_exchange })
     }
 
-    /// Where to dial.
     pub fn address(&self) -> String {
         self.bound.address()
     }
 
-    /// The chain that requests name.
     pub fn chain(&self) -> &str {
         &self.chain
     }
@@ -123,7 +112,6 @@ impl Node {
         self.accepted
     }
 
-    /// The present connection.
     pub const fn wire(&mut self) -> Option<&mut Wire> {
         self.wire.as_mut()
     }
@@ -150,7 +138,6 @@ impl Node {
         Ok(self.wire.insert(wire))
     }
 
-    /// One request and its reply, once.
     pub async fn exchange(&mut self, request: Sum) -> Result<Option<Sum>, Fault> {
         let wire = self.accept().await?;
         let reply = wire.exchange(request).await;
@@ -171,7 +158,6 @@ impl Node {
         content::public_key(self.exchange(Sum::PubKeyRequest(request)).await?)
     }
 
-    /// A ping, once.
     pub async fn ping(&mut self) -> Result<(), Fault> {
         match self.exchange(Sum::PingRequest(proto::PingRequest {})).await? {
             Some(Sum::PingResponse(_)) => Ok(()),

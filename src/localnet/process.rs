@@ -13,7 +13,6 @@ use tempfile::TempDir;
 /// Between two looks at something that is awaited.
 pub(super) const LOOK: Duration = Duration::from_millis(50);
 
-/// Says what the system refused.
 pub(super) fn failed(what: impl Display) -> impl FnOnce(io::Error) -> io::Error {
     move |why| io::Error::new(why.kind(), format!("{what}: {why}"))
 }
@@ -24,7 +23,6 @@ pub(super) fn temporary(parent: &Path) -> io::Result<TempDir> {
     made.map_err(failed("no temporary directory"))
 }
 
-/// Runs a command to its end.
 pub(super) fn complete(command: &mut Command, what: &str) -> io::Result<()> {
     let done = command.output().map_err(failed(format!("{what} does not start")))?;
     if done.status.success() {
@@ -60,7 +58,6 @@ pub(super) async fn wait_for<T>(
     }
 }
 
-/// How a process has ended, if it has.
 pub(super) fn ended(process: Option<&mut Child>, whose: &str) -> Option<String> {
     let status = process?.try_wait().ok()??;
     Some(format!("{whose} ended by itself: {status}"))

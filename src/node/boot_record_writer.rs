@@ -27,7 +27,6 @@ pub(super) struct BootRecordWriter {
     beside: Option<BootRecord>,
     /// Keep other processes of this member away from the boot records.
     locks: Vec<watermark::BootRecordLock>,
-    /// The slot of the incarnation records.
     incarnations: Option<BootRecordSlot>,
     /// The slots of files that this process does not write.
     idle: Vec<BootRecordSlot>,

@@ -14,29 +14,22 @@ use crate::home::{Home, write_certificates};
 use crate::protocol::Certificates;
 use crate::types::{CertificatePin, Cluster, MemberId};
 
-/// A change that an operator wants.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum CertificateChange {
-    /// Accept this certificate of a member, too.
     Accept {
-        /// The member.
         member: MemberId,
-        /// The certificate's pin.
         certificate: CertificatePin,
     },
     /// Accept a member's unused next certificate no more.
     Cancel {
-        /// The member.
         member: MemberId,
     },
 }
 
 impl CertificateChange {
     /// Makes the change. Returns whether it makes a difference.
-    ///
-    /// # Errors
-    /// A sentence that says why it cannot be made.
+    /// Fails with a sentence that says why it cannot be made.
     pub fn apply(&self, certificates: &mut Certificates) -> Result<bool, String> {
         let changed = match *self {
             Self::Accept { member, certificate } => certificates.accept(member, certificate),
@@ -46,7 +39,6 @@ impl CertificateChange {
     }
 }
 
-/// Changes and stores them.
 #[derive(Clone)]
 pub(super) struct CertificateKeeper {
     pub(super) home: Home,

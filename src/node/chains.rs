@@ -31,7 +31,6 @@ pub(super) struct KeyFacts {
     /// The backend, as named in `cosigner.toml`.
     pub(super) backend: &'static str,
     pub(super) is_whole: bool,
-    /// The privval dialect of its validators.
     pub(super) dialect: Dialect,
     /// The prefix of its bech32 addresses.
     pub(super) prefix: Bech32Prefix,
@@ -58,7 +57,6 @@ pub(super) struct ChainParts {
     pub(super) writers: BTreeMap<ChainId, Writer>,
     pub(super) keys: BTreeMap<ChainId, KeyThread>,
     pub(super) starting: Vec<(Starting, Option<Duration>)>,
-    /// What is remembered of the votes of all chains.
     pub(super) history: History,
     /// Whether this start asks the other members what was signed.
     is_recovering: bool,

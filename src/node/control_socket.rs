@@ -53,7 +53,6 @@ pub(super) struct ControlSocket {
     serving: JoinHandle<()>,
 }
 
-/// Answers the requests.
 #[derive(Clone)]
 pub(super) struct ControlHandler {
     pub(super) node: StatusSource,

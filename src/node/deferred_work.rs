@@ -100,7 +100,6 @@ impl DeferredWork {
             || self.since.is_some_and(|since| now.saturating_duration_since(since) >= LONGEST)
     }
 
-    /// Does all deferred work now.
     pub(super) fn flush(&mut self) {
         self.since = None;
         let now = now();

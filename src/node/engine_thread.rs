@@ -46,7 +46,6 @@ pub(super) struct EngineThread {
     versions: BTreeMap<MemberId, String>,
     threads: Threads,
     ending: Option<Ending>,
-    /// The Raft generation that each member has reported.
     raft_generations: watch::Sender<BTreeMap<MemberId, u64>>,
     /// How many messages of each link are being prepared.
     preparing: HashMap<LinkId, usize>,
@@ -85,7 +84,6 @@ impl EngineThread {
         }
     }
 
-    /// The Raft generation that each member has reported.
     pub(super) fn raft_generations(&self) -> watch::Receiver<BTreeMap<MemberId, u64>> {
         self.raft_generations.subscribe()
     }
@@ -436,7 +434,6 @@ pub(super) fn wall() -> UnixMillis {
     SystemTime::now().into()
 }
 
-/// Both clocks, for the history.
 pub(super) fn now() -> Now {
     Now { instant: Instant::now(), wall: wall() }
 }

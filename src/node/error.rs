@@ -15,32 +15,19 @@ use crate::watermark::{BootRecordError, FileError};
 /// Why a node did not start, or stopped by itself.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    /// The address cannot be opened, for instance because another process uses it.
     #[error("{what} = \"{address}\" cannot be listened on: {source}")]
-    Listen {
-        /// The setting.
-        what: &'static str,
-        /// Its value.
-        address: SocketAddr,
-        /// The system's error.
-        source: io::Error,
-    },
-    /// The share belongs to another cluster.
+    Listen { what: &'static str, address: SocketAddr, source: io::Error },
     #[error(transparent)]
     Key(#[from] ChainKeyError),
-    /// Identity and member list do not match.
     #[error(transparent)]
     Setup(#[from] SetupError),
-    /// Raft did not start.
     #[error("raft did not start: {0}")]
     Raft(#[from] RaftError),
-    /// The system's random generator failed.
     #[error("the system gives no random numbers: {0}")]
     Random(#[from] getrandom::Error),
     /// The disk of a node alone was put back to an earlier state since this machine booted.
     #[error("{0}")]
     DiskWentBack(LostWrites),
-    /// Another process holds the boot record.
     #[error(
         "another process of this cosigner runs on this machine: {0}. This home is a copy of that one's, or both have \
          the same key: stop that one for good first if this is the right one"
@@ -52,36 +39,28 @@ pub enum NodeError {
          user of this cosigner with `chown`, then start again"
     )]
     BootRecordOfAnotherUser(BootRecordError),
-    /// The watermarks cannot be listed.
     #[error(transparent)]
     Watermarks(#[from] FileError),
-    /// The proof that the disk is current cannot be stored.
     #[error("cannot store the proof that this disk is current: {0}")]
     Keep(#[from] KeepError),
-    /// Another process of this member has started.
     #[error(
         "another process of this member has begun as {begun}, this one was {own}: a copy of this home was started \
          somewhere, or this state was brought back from a backup. This one has stopped, so that only one signs. Find the \
          other one, stop one of them for good, and start the right one again"
     )]
     Superseded {
-        /// This process's incarnation.
         own: Incarnation,
         /// The other process's incarnation.
         begun: Incarnation,
     },
-    /// The result of state recovery could not be written, for instance to a full disk.
     #[error(
         "cannot write what the other cosigners answered, so this cosigner cannot sign: repair the disk, then start again"
     )]
     NotStarted,
-    /// Nonces cannot be generated.
     #[error(transparent)]
     Frost(#[from] FrostError),
-    /// A thread, signal handler or runtime cannot be created.
     #[error("the system refuses a thread, a signal or a runtime: {0}")]
     System(io::Error),
-    /// A thread or service ended by itself.
     #[error("{0} ended by itself; see the lines above")]
     Ended(&'static str),
 }
@@ -89,7 +68,6 @@ pub enum NodeError {
 impl NodeError {
     /// Whether the node refused for safety, for instance because of an old disk or another
     /// cluster's share.
-    #[must_use]
     pub const fn is_refusal(&self) -> bool {
         matches!(
             self,
@@ -104,5 +82,4 @@ impl NodeError {
     }
 }
 
-/// Why state was not stored.
 pub(super) type KeepError = Box<dyn Error + Send + Sync>;

@@ -34,7 +34,6 @@ pub(super) struct EngineStatus {
     pub(super) request_stats: RequestStats,
 }
 
-/// Why the engine ended by itself.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Ending {
     /// Another process of this member has begun a later incarnation, so this one must give no more

@@ -70,7 +70,6 @@ impl Memory {
     }
 }
 
-/// Gathers the history of all members.
 #[derive(Clone)]
 pub(super) struct Explainer {
     pub(super) me: MemberId,

@@ -43,14 +43,12 @@ pub(super) enum Task {
     Count(oneshot::Sender<()>),
 }
 
-/// What the thread works with.
 pub(super) struct Keeping {
     pub(super) setup: Arc<Setup>,
     pub(super) incarnation_store: IncarnationStore,
     pub(super) boot_record: BootRecordWriter,
 }
 
-/// A handle to the thread.
 pub(super) struct Keeper {
     tasks: mpsc::Sender<Task>,
     thread: JoinHandle<()>,

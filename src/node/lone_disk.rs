@@ -34,8 +34,6 @@ pub struct LostWrites {
 }
 
 impl LostWrites {
-    /// Whether this chain has forgotten signatures.
-    #[must_use]
     pub fn concerns(&self, chain: &ChainId) -> bool {
         self.chains.contains_key(chain)
     }
@@ -85,9 +83,7 @@ impl fmt::Display for LostWrites {
 
 /// Refuses the disk of a node alone if it has gone back in time since this machine booted. Run this
 /// before a command writes to the disk, because a write makes an old disk look new.
-///
-/// # Errors
-/// [`NodeError::DiskWentBack`], or an error if the boot record or the disk cannot be read.
+/// Fails with [`NodeError::DiskWentBack`], or an error if the boot record or the disk cannot be read.
 pub fn check_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Result<(), NodeError> {
     open_lone(&BootRecordPlaces::of(home, None), &ids(keys), home).map(drop)
 }
@@ -108,9 +104,6 @@ pub fn note_older_disk(home: &Home) {
 }
 
 /// What a start would say of this disk, if this node signs alone.
-///
-/// # Errors
-/// [`NodeError`] as for [`check_lone_disk`].
 pub fn check_disk_of(loaded: &Loaded) -> Result<(), NodeError> {
     if loaded.membership.is_some() {
         return Ok(());
@@ -121,17 +114,13 @@ pub fn check_disk_of(loaded: &Loaded) -> Result<(), NodeError> {
 
 /// Updates the boot record after a command has written to the disk of a node alone, so that a later
 /// start refuses every other copy of that disk. What had gone back in time before is still refused.
-///
-/// # Errors
-/// [`NodeError`] if a boot record would still prove an older disk.
+/// Fails if a boot record would still prove an older disk.
 pub fn record_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Result<(), NodeError> {
     record(&ids(keys), home, &Files::read(&home.watermarks())?.sequences(0))
 }
 
 /// The same for a disk that was current before the command: its files are written above every copy from before, as by a start.
-///
-/// # Errors
-/// [`NodeError`] as for [`record_lone_disk`], or if a file cannot be written.
+/// Fails with [`NodeError`] as for [`record_lone_disk`], or if a file cannot be written.
 pub fn renew_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Result<(), NodeError> {
     for (chain, key) in ids(keys) {
         match WatermarkFile::read(&home.watermarks(), &chain, &key) {
@@ -161,9 +150,6 @@ fn record(
 
 /// The last chain of a node alone was taken out of its settings: it does not start, and another signer may sign with its keys
 /// meanwhile. So all its chains count as left out, as one does that is taken out beside others. Returns whether any was served.
-///
-/// # Errors
-/// [`NodeError`] if that cannot be written.
 pub fn leave_out_all(home: &Home) -> Result<bool, NodeError> {
     let _lock = home.lock().map_err(|why| KeepError::from(why.to_string()))?;
     let mut files = Files::read(&home.watermarks())?.unconfigured_chains(&BTreeMap::new());
@@ -229,13 +215,11 @@ fn note_unreadable(home: &Home) -> Result<(), NodeError> {
 }
 
 /// A sequence number above all that the disk of a node alone may have forgotten.
-#[must_use]
 pub fn above_lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
     lone_writes(home, chain, key).max(sequence_at(wall()))
 }
 
 /// Whether a node alone has started with this chain since the machine did: only then is its disk known to be current.
-#[must_use]
 pub fn has_started_alone(home: &Home, chain: &ChainId, key: &KeyId) -> bool {
     let name = file_name(chain, key);
     let places = BootRecordPlaces::of(home, None).all_of_this_user();
@@ -243,7 +227,6 @@ pub fn has_started_alone(home: &Home, chain: &ChainId, key: &KeyId) -> bool {
 }
 
 /// How often the watermark of a chain was written in this boot.
-#[must_use]
 pub fn lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
     writes_known(&BootRecordPlaces::of(home, None), home)
         .remove(&file_name(chain, key))

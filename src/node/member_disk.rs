@@ -86,17 +86,12 @@ impl<'t> Opened<'t> {
 }
 
 /// Whether a member's disk has all that this member has signed, as far as this machine knows. A node alone trusts its disk.
-///
-/// # Errors
-/// [`NodeError`] if another process of this member runs, or its files cannot be read.
+/// Fails if another process of this member runs, or its files cannot be read.
 pub fn member_disk(home: &Home, taken: &TakenState) -> Result<MemberDisk, NodeError> {
     Ok(Opened::of(home, taken)?.map_or(MemberDisk::Current, |opened| opened.judge()))
 }
 
 /// Goes on proving a disk that was [`MemberDisk::Current`] until a command wrote to it.
-///
-/// # Errors
-/// [`NodeError`] if that cannot be stored.
 pub fn keep_proof(home: &Home, taken: &TakenState) -> Result<(), NodeError> {
     let Some((opened, state)) = Opened::of(home, taken)?.zip(taken.state.as_ref()) else {
         return Ok(());
@@ -106,9 +101,6 @@ pub fn keep_proof(home: &Home, taken: &TakenState) -> Result<(), NodeError> {
 
 /// The operator vouches for this disk: the next start in this boot finds it proven, and an older copy of it refuted. That is
 /// noted in memory, so that no image of the disk brings it back.
-///
-/// # Errors
-/// [`NodeError`] if that cannot be stored.
 pub fn vouch_for_disk(home: &Home, taken: &TakenState) -> Result<MemberDisk, NodeError> {
     let Some((opened, state)) = Opened::of(home, taken)?.zip(taken.state.as_ref()) else {
         return Ok(MemberDisk::Current);

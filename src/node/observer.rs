@@ -42,7 +42,6 @@ pub(super) struct Observer {
 }
 
 impl Observer {
-    /// `source` reads what `observed` is sent.
     pub(super) fn new(source: StatusSource, observed: watch::Sender<Observed>) -> Self {
         let (answers, faults, comparing) = Default::default();
         Self { source, observed, answers, faults, comparing }

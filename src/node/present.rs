@@ -26,7 +26,6 @@ const MOST_STATUS_BYTES: usize = 512 * 1024;
 /// the signing thread.
 pub(super) type Questions = mpsc::Receiver<(bool, oneshot::Sender<Vec<u8>>)>;
 
-/// Answers one question after the other.
 pub(super) async fn answer(mut questions: Questions, source: StatusSource) {
     let mut last: Option<(Instant, Present)> = None;
     while let Some((only_recent, reply)) = questions.recv().await {

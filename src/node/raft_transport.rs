@@ -30,7 +30,6 @@ pub(super) struct Incoming {
     pub(super) shares: Arc<ShareCalls>,
 }
 
-/// Raft's calls to the other members.
 impl Transport for RaftChannels {
     async fn call(
         &self,

@@ -25,7 +25,6 @@ use crate::service::{self, Callers, Directory, KeyStatus, Serving, Worker};
 /// How long a node that stops waits for a backend's call in progress.
 const FINISHING: Duration = Duration::from_millis(500);
 
-/// The running service.
 pub(super) struct RunningService {
     pub(super) shown: Service,
     stop: oneshot::Sender<()>,

@@ -46,7 +46,6 @@ impl ShareCalls {
     }
 }
 
-/// The other members.
 pub(super) struct OtherMembers {
     pub(super) channels: RaftChannels,
     pub(super) events: UnboundedSender<Event>,
@@ -104,7 +103,6 @@ impl Peers for OtherMembers {
     }
 }
 
-/// Answers one step of another member.
 pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> SecretJson {
     let opened = match serde_json::from_slice::<Envelope<Call>>(call) {
         Ok(envelope) => {
@@ -120,7 +118,6 @@ pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> S
     SecretJson::of(&reply, b"")
 }
 
-/// What the engine knows now.
 pub(super) async fn status(events: &UnboundedSender<Event>) -> Result<EngineStatus, String> {
     let (reply, status) = oneshot::channel();
     let sent = events.send(Event::EngineStatus(reply)).is_ok();

@@ -284,7 +284,6 @@ impl HomeVault {
         Self { home, me, dialects, events, known: Arc::default() }
     }
 
-    /// Whether this process signs for a chain.
     fn serves(&self, chain: &ChainId) -> bool {
         self.dialects.contains_key(chain)
     }
@@ -360,7 +359,6 @@ impl HomeVault {
         written.await.map_err(|_| "has not written its watermark in time".to_owned())?
     }
 
-    /// The chains whose keys are split.
     async fn split_chains(&self) -> Result<Vec<ChainId>, String> {
         let chains = |home: &RunningHome, _: &mut Known| {
             let cluster = home.home.cluster().map_err(text)?;

@@ -22,21 +22,18 @@ use crate::peer::{self, Setup};
 use crate::privval::noise::Identity;
 use crate::validator::{self, Control};
 
-/// What the signing engine's thread needs.
 pub(super) struct EngineParts {
     pub(super) thread: EngineThread,
     pub(super) events: UnboundedReceiver<Event>,
     /// The other members; `None` for a node alone.
     pub(super) network: Option<Network>,
     pub(super) validators: Vec<ValidatorSettings>,
-    /// This node's identity for validators on `noise://`.
     pub(super) noise_identity: Option<Arc<Identity>>,
     pub(super) signer: Signer,
     pub(super) control: Control,
     pub(super) stop: watch::Receiver<bool>,
 }
 
-/// The connections to the other members.
 pub(super) struct Network {
     pub(super) setup: Arc<Setup>,
     pub(super) listener: std::net::TcpListener,

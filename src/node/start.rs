@@ -71,9 +71,7 @@ const FINISHING: Duration = Duration::from_secs(3);
 const LOOK_AT_DISK: Duration = Duration::from_secs(5);
 
 /// Runs a node until SIGTERM, SIGINT or `cosigner drain`.
-///
-/// # Errors
-/// [`NodeError`] if it cannot start, or a part of it ends by itself.
+/// Fails if it cannot start, or a part of it ends by itself.
 pub fn run(loaded: Loaded) -> Result<(), NodeError> {
     let background = Builder::new_multi_thread()
         .worker_threads(1)
@@ -402,7 +400,6 @@ struct Place {
     member: Option<AsMember>,
 }
 
-/// What only a member of a cluster has.
 struct AsMember {
     cluster: watch::Receiver<Arc<Cluster>>,
     network: Network,
@@ -410,7 +407,6 @@ struct AsMember {
     state: Store,
     incarnation_store: IncarnationStore,
     shares: StoredShares,
-    /// For the calls of other members.
     share_calls: Arc<ShareCalls>,
 }
 
@@ -428,7 +424,6 @@ impl Place {
         Ok(hand_over(&home.watermarks(), &unserved, files, &BTreeSet::new())?)
     }
 
-    /// The member list as it is now.
     fn listed(&self) -> Option<Arc<Cluster>> {
         self.member.as_ref().map(|member| member.cluster.borrow().clone())
     }
@@ -470,7 +465,6 @@ impl Place {
         Ok(Keepers { certificates: Some(certificates), shares: Some(maker), members })
     }
 
-    /// Asks all members what they remember.
     fn explainer(&self, memory: Memory) -> Explainer {
         let others = self.member.as_ref().map(|member| member.channels.clone());
         Explainer { me: self.options.me, memory, others }
@@ -552,7 +546,6 @@ impl Place {
         Ok(Self { options, boot_record: found.boot_record, beside: None, member: Some(member) })
     }
 
-    /// A node alone is a cluster of one.
     fn alone(found: Found, raft: &watch::Receiver<Option<Raft>>) -> Result<Self, NodeError> {
         // This identity is never shown to another node.
         let identity = Identity::generate().map_err(KeepError::from)?;

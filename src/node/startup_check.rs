@@ -24,13 +24,11 @@ use crate::watermark::{
 
 /// What the start knows before it asks the other members.
 pub(super) struct Found {
-    /// The boot record, if there is a place for one.
     pub(super) boot_record: Option<BootRecord>,
     /// The boot record of the last start, if that was in another place.
     pub(super) earlier: Option<BootRecord>,
     /// Whether the disk is current, or the other members must be asked.
     pub(super) start: Start,
-    /// The setting `disk_is_never_restored`.
     pub(super) is_never_restored: bool,
     /// The boot whose boot record says that this disk has gone back.
     pub(super) refuted: Option<BootId>,
@@ -216,7 +214,6 @@ fn others(membership: &Membership) -> String {
     if needed >= others.len() { names } else { format!("{needed} of {names}") }
 }
 
-/// Logs why the peers are asked.
 fn say_why_unproven(membership: &Membership, disk: &DiskAtStart<'_>, here: Option<&BootRecord>) {
     let others = others(membership);
     let proof = here.zip(disk.tag.as_ref()).map(|(it, tag)| it.proves(tag, &disk.writes));

@@ -30,7 +30,6 @@ use crate::validator::{ConnectionState, Control};
 /// A signing engine that takes longer is shown as not alive.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Everything that a status is assembled from.
 #[derive(Clone)]
 pub(super) struct StatusSource {
     pub(super) me: MemberId,
@@ -108,7 +107,6 @@ impl StatusSource {
         view
     }
 
-    /// What this node says of itself.
     pub(super) fn assemble(&self, engine: &EngineStatus) -> Status {
         // A node alone is its own leader. Without Raft the leader is unknown.
         let raft = self.raft.borrow().clone();
@@ -155,7 +153,6 @@ impl StatusSource {
         status
     }
 
-    /// Where the other members reach this one.
     pub(super) fn address_of(&self, member: MemberId) -> Option<String> {
         let cluster = self.cluster.as_ref()?.borrow();
         Some(cluster.members().get(&member)?.address.clone())

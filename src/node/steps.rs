@@ -5,19 +5,16 @@ use tracing::trace;
 
 use crate::protocol::Message;
 
-/// A vote has reached this step.
 pub(super) fn reached(step: &'static str) {
     trace!(target: "cosigner::steps", step);
 }
 
-/// A message was handed to its link.
 pub(super) fn sent(message: &Message) {
     if let Some([sent, _]) = names(message) {
         reached(sent);
     }
 }
 
-/// A message came from its link.
 pub(super) fn received(message: &Message) {
     if let Some([_, received]) = names(message) {
         reached(received);

@@ -13,17 +13,12 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const MOST_BYTES: usize = 1 << 20;
 
 /// Returns the body at `path`, such as `/status`.
-///
-/// # Errors
-/// A description of what went wrong, also for an answer other than 200.
+/// Fails with a description of what went wrong, also for an answer other than 200.
 pub fn get(address: SocketAddr, path: &str) -> Result<String, String> {
     get_with_header(address, &address.to_string(), path).map(|(_, body)| body)
 }
 
 /// Returns the header and the body at `path`. Asks each address of the name until one answers.
-///
-/// # Errors
-/// As [`get`].
 pub fn get_from(server: &HostPort, path: &str) -> Result<(String, String), String> {
     let addresses =
         (server.host(), server.port()).to_socket_addrs().map_err(|why| why.to_string())?;

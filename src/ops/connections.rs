@@ -19,7 +19,6 @@ use tracing::warn;
 const MOST_CONNECTIONS: usize = 64;
 /// How long a connection waits for the head of the next request.
 const IDLE: Duration = Duration::from_secs(30);
-/// Longest head of a request, in bytes.
 const LONGEST_HEAD: usize = 16 << 10;
 
 /// Serves until the shutdown resolves, then finishes the answers in progress.

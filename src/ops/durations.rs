@@ -8,7 +8,6 @@ use std::time::Duration;
 pub(super) const BOUNDS: [f64; 13] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0];
 
-/// Counts of durations by bucket.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Durations {
     /// The count of each bucket, not cumulative.
@@ -22,7 +21,6 @@ pub struct Durations {
 pub struct SharedDurations(Arc<Mutex<Durations>>);
 
 impl Durations {
-    /// Counts a duration.
     pub fn observe(&mut self, took: Duration) {
         let seconds = took.as_secs_f64();
         self.count = self.count.saturating_add(1);
@@ -43,13 +41,10 @@ impl Durations {
 }
 
 impl SharedDurations {
-    /// Counts a duration.
     pub fn observe(&self, took: Duration) {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).observe(took);
     }
 
-    /// The current counts.
-    #[must_use]
     pub fn now(&self) -> Durations {
         *self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -26,7 +26,6 @@ const LONGEST_TEXT: usize = 1000;
 /// Most findings, whatever other members say.
 const MOST_FINDINGS: usize = 500;
 
-/// How bad it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
@@ -39,13 +38,10 @@ pub enum Level {
     Problem,
 }
 
-/// Something that is wrong.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Finding {
-    /// One word for scripts and metrics.
     pub word: String,
-    /// How urgent it is.
     pub level: Level,
     /// The chain that it concerns; absent if it concerns all.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -53,9 +49,7 @@ pub struct Finding {
     /// The member that it concerns; absent if it concerns all.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub member: Option<u16>,
-    /// What is wrong.
     pub text: String,
-    /// What to do now.
     pub remedy: String,
     /// When this process first saw it, in seconds since the Unix epoch.
     pub since: u64,
@@ -82,19 +76,16 @@ impl Finding {
     }
 
     /// Whether it is a reason why this member is not ready.
-    #[must_use]
     pub fn is_reason_of(&self, member: u16) -> bool {
         NotReady::of(&self.word).is_some() && self.member.is_none_or(|it| it == member)
     }
 
     /// Whether it says that another member is down, or has no link to this one.
-    #[must_use]
     pub fn is_of_a_link(&self) -> bool {
         members::OF_LINKS.contains(&self.word.as_str())
     }
 
     /// How long it lasts at a time in seconds since the Unix epoch, and what it has cost.
-    #[must_use]
     pub fn age(&self, now: u64) -> String {
         let age = match now.saturating_sub(self.since) {
             seconds @ ..120 => format!("for {seconds} s"),

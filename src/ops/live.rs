@@ -24,13 +24,11 @@ use crate::types::MemberId;
 
 /// Between two samples.
 const INTERVAL: Duration = Duration::from_secs(1);
-/// Most streams at the same time.
 pub(super) const MOST_STREAMS: usize = 16;
 
 /// A sample: messages as JSON, by what they are about.
 type Sample = Arc<BTreeMap<String, String>>;
 
-/// Hands the samples to the streams.
 #[derive(Clone)]
 pub(super) struct Live {
     samples: Arc<watch::Sender<Option<Sample>>>,
@@ -50,7 +48,6 @@ impl Live {
         }
     }
 
-    /// Samples while there are streams.
     pub(super) async fn sample(self, source: impl Source) -> Infallible {
         loop {
             if self.samples.receiver_count() == 0 {
@@ -65,7 +62,6 @@ impl Live {
     }
 }
 
-/// `GET /events`.
 pub(super) async fn events(
     State(live): State<Live>,
     headers: HeaderMap,

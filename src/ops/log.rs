@@ -5,7 +5,6 @@ use tracing_subscriber::filter::ParseError;
 
 use super::log_queue::log_queue;
 
-/// The format of log lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogStyle {
     /// Plain text, for people and journald.
@@ -21,21 +20,16 @@ pub enum LogStyle {
 const LIBRARIES: &str =
     "openraft=off,sled=warn,h2=warn,hyper=warn,tonic=warn,rustls=warn,aws=error";
 
-/// Why there is no log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The level.
     #[error("[log] level: {0}")]
     Level(#[from] ParseError),
-    /// The thread that writes.
     #[error("cannot start to log: {0}")]
     System(#[from] std::io::Error),
 }
 
 /// Starts logging. `directives` is a level, or levels per module (`info,cosigner::peer=debug`).
-///
-/// # Errors
-/// If the directives are invalid, or the system starts no thread.
+/// Fails if the directives are invalid, or the system starts no thread.
 pub fn init_log(directives: &str, style: LogStyle) -> Result<(), LogError> {
     let filter = EnvFilter::builder().parse(format!("{LIBRARIES},{directives}"))?;
     let log = log_queue()?;

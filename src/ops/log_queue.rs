@@ -81,9 +81,6 @@ impl Write for &LogQueue {
 }
 
 /// The log of this process, on standard error.
-///
-/// # Errors
-/// If the system starts no thread.
 pub(super) fn log_queue() -> io::Result<&'static LogQueue> {
     let (new, queue) = LogQueue::new();
     if LOG.set(new).is_ok() {
@@ -93,7 +90,6 @@ pub(super) fn log_queue() -> io::Result<&'static LogQueue> {
     LOG.get().ok_or_else(|| io::Error::other("there is no log"))
 }
 
-/// How many log lines were lost.
 pub(super) fn lost_log_lines() -> u64 {
     LOG.get().map_or(0, |log| log.lost.load(Ordering::Relaxed))
 }

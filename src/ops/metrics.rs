@@ -22,43 +22,32 @@ use crate::signing::Misbehaviour;
 use crate::types::{ChainId, MemberId, UnixMillis};
 use table::TABLE;
 
-/// The content type of the answer.
 pub(super) const CONTENT_TYPE: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-/// The data of one scrape.
 #[derive(Clone, Debug)]
 pub struct Sample {
     /// The same data as `/status`.
     pub status: Status,
-    /// The answered requests.
     pub request_stats: RequestStats,
-    /// The misbehaviour of other members, with its count.
     pub faults: BTreeMap<(MemberId, Misbehaviour), u64>,
-    /// When the process started.
     pub started: UnixMillis,
-    /// The duration of the watermark writes.
     pub writes: BTreeMap<ChainId, Durations>,
     /// For each chain with `rpc`, how many blocks this node has compared, by what they have.
     pub compared: BTreeMap<ChainId, BTreeMap<InBlock, u64>>,
 }
 
-/// The description of one metric, for the documentation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Description {
-    /// Its complete name.
     pub name: &'static str,
     /// `counter`, `gauge` or `histogram`.
     pub kind: &'static str,
-    /// The labels of its series.
     pub labels: &'static [&'static str],
-    /// Its meaning.
     pub help: &'static str,
 }
 
 type Labels = &'static [&'static str];
 type Rows = Box<dyn Fn(&Sample) -> Vec<Row> + Send + Sync>;
 
-/// One metric.
 struct Metric {
     /// The name, for counters without `_total`.
     name: &'static str,
@@ -86,7 +75,6 @@ pub fn descriptions() -> impl Iterator<Item = Description> {
     })
 }
 
-/// Encodes the answer to a scrape.
 pub(super) fn render(sample: Sample) -> Result<String, fmt::Error> {
     let mut registry = Registry::default();
     registry.register_collector(Box::new(sample));

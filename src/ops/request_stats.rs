@@ -23,20 +23,14 @@ pub struct RequestStats {
     bad_shares: BTreeMap<MemberId, u64>,
 }
 
-/// What was answered for one chain.
 #[derive(Clone, Debug, Default)]
 pub struct Answered {
-    /// How many, by outcome.
     pub counts: Counts,
-    /// The last signature.
     pub last_signed: Option<LastSigned>,
-    /// The last denial.
     pub last_denied: Option<LastDenied>,
-    /// The last failure.
     pub last_failed: Option<LastFailed>,
 }
 
-/// One chain's counts.
 #[derive(Clone, Debug, Default)]
 pub(super) struct ChainStats {
     pub(super) kinds: BTreeMap<&'static str, KindStats>,
@@ -55,7 +49,6 @@ pub(super) struct ChainStats {
     raw: RawCounts,
 }
 
-/// One kind of request.
 #[derive(Clone, Debug, Default)]
 pub(super) struct KindStats {
     pub(super) counts: Counts,
@@ -83,7 +76,6 @@ pub(super) struct Phases {
 
 impl RequestStats {
     /// Begins at 0 for these chains. `reasons` are the possible reasons of a denial.
-    #[must_use]
     pub fn new<'c>(
         chains: impl IntoIterator<Item = &'c ChainId>,
         reasons: &[&'static str],
@@ -155,7 +147,6 @@ impl RequestStats {
         chain.kinds.entry(trace.kind.name()).or_default().took.observe(trace);
     }
 
-    /// Counts a reply to a request for raw bytes.
     pub fn count_raw(&mut self, reply: &RawReply) {
         let raw = &mut self.chains.entry(reply.trace.chain.clone()).or_default().raw;
         increment(match &reply.verdict {
@@ -165,14 +156,10 @@ impl RequestStats {
         });
     }
 
-    /// The requests for raw bytes of one chain.
-    #[must_use]
     pub fn raw_of(&self, chain: &ChainId) -> RawCounts {
         self.chains.get(chain).map(|chain| chain.raw).unwrap_or_default()
     }
 
-    /// The answers for one chain.
-    #[must_use]
     pub fn of(&self, chain: &ChainId) -> Answered {
         let Some(chain) = self.chains.get(chain) else { return Answered::default() };
         let mut counts = Counts::default();

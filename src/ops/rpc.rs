@@ -23,7 +23,6 @@ const MOST_TEXT: usize = 200;
 /// Parts of the errors for a height that a node does not have any more.
 const PRUNED: [&str; 2] = ["is not available", "could not find validator set"];
 
-/// Asks one node about one validator.
 pub struct Comparison<G> {
     /// Gives the body at a path.
     get: G,
@@ -45,9 +44,7 @@ where
 
     /// Tells `note` of the heights above `compared` whose commit is final, for a second at most. `signed` is the last height
     /// that the cluster has signed.
-    ///
-    /// # Errors
-    /// Why the node does not tell. What was noted before stays.
+    /// The error says why the node does not tell. What was noted before stays.
     pub fn go_on(
         &mut self,
         compared: Option<i64>,

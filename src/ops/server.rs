@@ -34,7 +34,6 @@ type Unavailable = (StatusCode, &'static str);
 const UNAVAILABLE: Unavailable =
     (StatusCode::SERVICE_UNAVAILABLE, "the signing engine does not answer\n");
 
-/// Supplies the status and the metrics.
 pub trait Source: Clone + Send + Sync + 'static {
     /// The current status; `None` if the signing engine has ended.
     fn status(&self) -> impl Future<Output = Option<Status>> + Send;
@@ -42,7 +41,6 @@ pub trait Source: Clone + Send + Sync + 'static {
     /// The current metrics; `None` if the signing engine has ended.
     fn sample(&self) -> impl Future<Output = Option<Sample>> + Send;
 
-    /// The chains of this node.
     fn chains(&self) -> Vec<ChainId>;
 
     /// Why the vote of a height was signed, late or missing, as far as all members remember.
@@ -112,7 +110,6 @@ async fn check_host(
     (StatusCode::FORBIDDEN, "this name is not in [ops] hosts of cosigner.toml\n").into_response()
 }
 
-/// Waits for the signing engine.
 async fn answer<T>(answer: impl Future<Output = Option<T>>) -> Result<T, Unavailable> {
     timeout(ANSWER_TIMEOUT, answer).await.ok().flatten().ok_or(UNAVAILABLE)
 }

@@ -15,23 +15,17 @@ pub const GET_KEY: &str = "make a new key with `cosigner keygen`, or split a val
 /// The complete answer of `/status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Status {
-    /// Version of the program.
     pub version: String,
     /// This member.
     pub node_id: u16,
     /// `leader`, `follower`, `candidate` or `single`.
     pub role: String,
-    /// The leader, if one is known.
     pub leader_id: Option<u16>,
-    /// Raft's term.
     pub term: u64,
-    /// Whether this node leads.
     pub is_leader: bool,
-    /// The leader's address.
     pub leader_addr: Option<String>,
     /// Whether `/readyz` answers 200.
     pub ready: bool,
-    /// Why not.
     pub not_ready: Vec<String>,
     /// The state recovery that this node waits for; absent when its disk is known to be current
     /// (I8).
@@ -43,7 +37,6 @@ pub struct Status {
     /// Everything that is wrong, here or at another member, the worst first.
     #[serde(default)]
     pub findings: Vec<Finding>,
-    /// Why Raft has stopped here.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub raft_failed: Option<String>,
     /// What `noise://` validators know this signer by; absent without such a validator.
@@ -60,9 +53,7 @@ pub struct Status {
     /// Edition of the member list; absent for a node alone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub members_edition: Option<u64>,
-    /// The chains.
     pub chains: Vec<ChainStatus>,
-    /// The validators that this node dials.
     pub validators: Vec<ValidatorStatus>,
     /// The watermark of the first chain, under CometKMS's name.
     pub last_sign_state: Option<LastSignState>,
@@ -73,14 +64,12 @@ pub struct Status {
     pub service: Option<ServiceStatus>,
 }
 
-/// A state recovery that is not finished.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct RecoveryStatus {
     /// How many answers of other members are needed.
     pub needed: usize,
     /// Members whose answers count.
     pub answered: Vec<u16>,
-    /// The other members.
     pub missing: Vec<MissingStatus>,
     /// A write failed, so this process cannot finish its state recovery.
     pub failed: bool,
@@ -89,19 +78,15 @@ pub struct RecoveryStatus {
 /// A member whose answer is still missing.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MissingStatus {
-    /// Its number.
     pub id: u16,
     /// Why its answer does not count; absent if it has not answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
 
-/// One cosigner.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its number.
     pub id: u16,
-    /// The address at which the others reach it.
     pub address: String,
     /// Whether a link to it is up; true for this node.
     pub connected: bool,
@@ -110,7 +95,6 @@ pub struct MemberStatus {
     /// Whether it reports that its disk is current (I8); absent while no link to it is up.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub proven: Option<bool>,
-    /// The incarnation that it reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incarnation: Option<String>,
     /// The version of the program that it runs; absent while no link to it is up.
@@ -137,16 +121,12 @@ pub struct MemberStatus {
 pub struct RefusalStatus {
     /// `wrong_address` or `link_refused`.
     pub word: String,
-    /// What the side says that refuses.
     pub text: String,
-    /// What to do.
     pub remedy: String,
 }
 
-/// The RPC of a chain at one member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct RpcStatus {
-    /// Its URL.
     pub url: String,
     /// The member with the lowest turn asks. One that gets no answer goes to the end of the line.
     pub turn: u64,
@@ -155,10 +135,8 @@ pub struct RpcStatus {
     pub silent: Option<String>,
 }
 
-/// One chain.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ChainStatus {
-    /// Chain id.
     pub id: String,
     /// `threshold`, `file`, `pkcs11` or `awskms`.
     pub backend: String,
@@ -190,7 +168,6 @@ pub struct ChainStatus {
     /// The last height whose block a member has compared with what was signed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared_height: Option<i64>,
-    /// This node's watermark.
     pub watermark: Option<WatermarkStatus>,
     /// Height above which nothing is signed.
     pub ceiling: Option<i64>,
@@ -222,18 +199,13 @@ pub struct ChainStatus {
 /// The gRPC service. It does not affect whether the node is ready, which is only about validators.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServiceStatus {
-    /// The address on which it listens.
     pub listen: String,
-    /// Whether it uses TLS.
     pub tls: bool,
-    /// Its keys, sorted by id.
     pub keys: Vec<ServiceKeyStatus>,
 }
 
-/// One key of the gRPC service.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ServiceKeyStatus {
-    /// Its name on the wire.
     pub id: String,
     /// `file`, `pkcs11` or `awskms`.
     pub backend: String,
@@ -243,14 +215,12 @@ pub struct ServiceKeyStatus {
     pub public_key: Option<String>,
     /// Permitted requests by outcome, since the start.
     pub counts: ServiceCounts,
-    /// Why it cannot be used now.
     pub key_fault: Option<KeyFaultStatus>,
 }
 
 /// Requests of a service key by outcome.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct ServiceCounts {
-    /// Signed.
     pub signed: u64,
     /// Permitted, but not signed.
     pub failed: u64,
@@ -261,16 +231,13 @@ pub struct ServiceCounts {
 pub struct KeyFaultStatus {
     /// One word: `unreachable`, `throttled`, `credentials`, `pin` …
     pub cause: String,
-    /// The explanation.
     pub text: String,
 }
 
 /// Height, round and step of a watermark.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct WatermarkStatus {
-    /// Height.
     pub height: i64,
-    /// Round.
     pub round: i32,
     /// 1 propose, 2 prevote, 3 precommit.
     pub step: u8,
@@ -279,9 +246,7 @@ pub struct WatermarkStatus {
 /// The last signature given to a validator of this node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastSigned {
-    /// Height.
     pub height: i64,
-    /// Round.
     pub round: i32,
     /// 1 propose, 2 prevote, 3 precommit.
     pub step: u8,
@@ -298,9 +263,7 @@ pub struct LastDenied {
     pub reason: String,
     /// The explanation, with what to do if an action is needed.
     pub text: String,
-    /// Height that was asked for.
     pub height: i64,
-    /// Round.
     pub round: i32,
     /// 1 propose, 2 prevote, 3 precommit.
     pub step: u8,
@@ -313,9 +276,7 @@ pub struct LastDenied {
 pub struct LastFailed {
     /// The reason, with what to do if an action is needed.
     pub text: String,
-    /// Height that was asked for.
     pub height: i64,
-    /// Round.
     pub round: i32,
     /// 1 propose, 2 prevote, 3 precommit.
     pub step: u8,
@@ -323,7 +284,6 @@ pub struct LastFailed {
     pub at: u64,
 }
 
-/// Requests by outcome.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct Counts {
     /// Signed now.
@@ -336,10 +296,8 @@ pub struct Counts {
     pub failed: u64,
 }
 
-/// Requests for raw bytes by outcome.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 pub struct RawCounts {
-    /// Signed.
     pub signed: u64,
     /// Turned off for this chain, or possibly a vote.
     pub refused: u64,
@@ -347,12 +305,9 @@ pub struct RawCounts {
     pub failed: u64,
 }
 
-/// One validator.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct ValidatorStatus {
-    /// Its chain.
     pub chain_id: String,
-    /// Where it listens.
     pub address: String,
     /// Whether the handshake is complete.
     pub connected: bool,

@@ -17,7 +17,6 @@ pub struct View {
     pub now: UnixMillis,
     /// What each member says of itself, or why it gave no answer.
     pub members: BTreeMap<MemberId, Result<Status, String>>,
-    /// The newest votes of each chain.
     pub votes: Arc<BTreeMap<String, Vec<Vote>>>,
     /// What [`super::judge`] has found in all that.
     pub findings: Vec<Finding>,
@@ -25,13 +24,11 @@ pub struct View {
 
 impl View {
     /// What this member says of itself; `None` if its signing engine does not answer.
-    #[must_use]
     pub fn own(&self) -> Option<&Status> {
         self.members.get(&self.me)?.as_ref().ok()
     }
 
     /// The status of this member, with the findings.
-    #[must_use]
     pub fn into_status(mut self) -> Option<Status> {
         Some(Status { findings: self.findings, ..self.members.remove(&self.me)?.ok()? })
     }
@@ -51,7 +48,6 @@ impl View {
     }
 
     /// The member that asks the RPC of a chain now. All members find the same one.
-    #[must_use]
     pub fn rpc_caller(&self, chain: &str) -> Option<u16> {
         let turns = self.of_chain(chain).filter_map(|(id, it)| Some((it.rpc.as_ref()?.turn, id)));
         turns.min().map(|(_, id)| id)

@@ -10,7 +10,6 @@ use crate::types::printable;
 /// Longest reason that is accepted from the other side, in bytes.
 const MAX_REASON_BYTES: usize = 512;
 
-/// Why a link ended.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CloseReason {
     #[error("the stream ended")]
@@ -19,7 +18,6 @@ pub(super) enum CloseReason {
     Broken(String),
     #[error("it sent a malformed message: {0}")]
     MalformedMessage(WireError),
-    /// The bytes are no message at all.
     #[error("{0}")]
     Garbled(String),
     #[error("it does not read what it is sent")]

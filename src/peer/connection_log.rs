@@ -20,7 +20,6 @@ pub(super) struct ConnectionLog {
 }
 
 impl ConnectionLog {
-    /// A link came up.
     pub(super) fn up(&mut self, setup: &Setup, peer: MemberId, hello: &Hello) {
         self.up_since = Some(Instant::now());
         if !self.up_logged {

@@ -40,7 +40,6 @@ const BACKOFF_MS: u64 = 100;
 /// Up to this is added at random, so that members that restart together do not dial together.
 const JITTER_MS: u64 = 400;
 
-/// Makes connections to one member.
 #[derive(Clone)]
 pub(super) struct Dialer {
     peer: MemberId,
@@ -69,9 +68,7 @@ fn not_the_member(error: &io::Error) -> String {
 
 /// Keeps a stream to every member with a higher id until the shutdown resolves, also to those that join later. Members
 /// with a lower id dial this one, so that each pair has one stream.
-///
-/// # Errors
-/// [`SetupError`] at once if the setup does not fit together; never later.
+/// Fails with [`SetupError`] at once if the setup does not fit together; never later.
 pub async fn dial_all(
     setup: Arc<Setup>,
     events: EventSink,
@@ -132,7 +129,6 @@ fn backoff() -> Duration {
     Duration::from_millis(BACKOFF_MS + jitter)
 }
 
-/// One connection from its beginning to its end.
 pub(super) async fn connect_once(
     dialer: &Dialer,
     setup: &Setup,

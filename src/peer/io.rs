@@ -42,7 +42,6 @@ pub(super) struct Caller {
     _waiting: Arc<JoinSet<()>>,
 }
 
-/// Aborts a connection.
 #[derive(Debug, Default)]
 pub(crate) struct AbortHandle {
     done: AtomicBool,

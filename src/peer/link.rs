@@ -33,7 +33,6 @@ const REPORT_EVERY: Duration = Duration::from_secs(1);
 pub struct Link {
     /// The member at the other end, known by its certificate.
     pub peer: MemberId,
-    /// The number of the link.
     pub id: LinkId,
     shared: Arc<Shared>,
 }
@@ -44,18 +43,13 @@ pub struct Link {
 pub enum Event {
     /// The handshake is complete. An earlier link of the same member was reported as down before.
     Up {
-        /// The new link.
         link: Link,
-        /// The member's hello.
         hello: Hello,
     },
-    /// A checked message.
     Message {
         /// The sender, known by its certificate.
         peer: MemberId,
-        /// The link that it came on.
         link: LinkId,
-        /// The message.
         message: Box<Message>,
         /// Drop this when the message has been handled.
         permit: Permit,
@@ -64,16 +58,11 @@ pub enum Event {
     Fault {
         /// The member, known by its certificate.
         peer: MemberId,
-        /// What it did.
         kind: Misbehaviour,
     },
-    /// The link is gone.
     Down {
-        /// The member at the other end.
         peer: MemberId,
-        /// The link.
         link: LinkId,
-        /// Why it ended, as text.
         reason: String,
     },
 }
@@ -88,7 +77,6 @@ pub struct Permit {
 /// Receives the events. Permits bound the messages; the reconnect backoff bounds links and faults.
 pub type EventSink = mpsc::UnboundedSender<Event>;
 
-/// Why a message was not sent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// The link has ended; its `Down` was sent.
@@ -99,12 +87,7 @@ pub enum LinkError {
     Full(MemberId),
     /// The message exceeds a limit. The link stays up.
     #[error("a message to member {peer} was not sent: {error}")]
-    Unsendable {
-        /// The member at the other end.
-        peer: MemberId,
-        /// The limit.
-        error: WireError,
-    },
+    Unsendable { peer: MemberId, error: WireError },
 }
 
 struct Shared {
@@ -160,9 +143,7 @@ pub(super) fn new(
 
 impl Link {
     /// Queues a message; never waits.
-    ///
-    /// # Errors
-    /// [`LinkError`]; after `Closed` and `Full` the link has ended.
+    /// Fails with [`LinkError`]; after `Closed` and `Full` the link has ended.
     pub fn send(&self, message: Message) -> Result<(), LinkError> {
         let (envelope, bytes) = wire::encode(message)
             .map_err(|error| LinkError::Unsendable { peer: self.peer, error })?;

@@ -47,73 +47,38 @@ pub struct RaftChannels {
 /// The client of each member, and what the list had of it then.
 type Clients = BTreeMap<MemberId, (Member, PeerClient<Channel>)>;
 
-/// Why a Raft call failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RaftCallError {
-    /// The member is not in the list, or is this one.
     #[error("member {0} is not another member of the list")]
     UnknownMember(MemberId),
-    /// No answer came in time.
     #[error("member {to} did not answer a raft call within {} ms", deadline.as_millis())]
-    Deadline {
-        /// The called member.
-        to: MemberId,
-        /// The deadline.
-        deadline: Duration,
-    },
-    /// The payload is too long for a message.
+    Deadline { to: MemberId, deadline: Duration },
     #[error("a raft message of {bytes} bytes is more than {MAX_RAFT_BYTES}")]
-    TooLong {
-        /// Its length in bytes.
-        bytes: usize,
-    },
+    TooLong { bytes: usize },
     /// The member refused the call because of its release or its limits.
     #[error("member {to} refused a raft call: {reason}")]
-    Refused {
-        /// The called member.
-        to: MemberId,
-        /// Its reason.
-        reason: String,
-    },
+    Refused { to: MemberId, reason: String },
     /// The member has another member list or protocol.
     #[error("member {to} refused a raft call: {reason}")]
-    OtherList {
-        /// The called member.
-        to: MemberId,
-        /// Its words.
-        reason: String,
-    },
-    /// There is no connection, or it broke.
+    OtherList { to: MemberId, reason: String },
     #[error("member {to} cannot be reached: {reason}")]
-    Unreachable {
-        /// The called member.
-        to: MemberId,
-        /// Why.
-        reason: String,
-    },
+    Unreachable { to: MemberId, reason: String },
 }
 
 impl RaftChannels {
     /// Prepares the channels. The first call to a member connects to it.
-    ///
-    /// # Errors
-    /// [`SetupError`] if the parts of the setup contradict each other.
+    /// Fails if the parts of the setup contradict each other.
     pub fn new(setup: Arc<Setup>) -> Result<Self, SetupError> {
         setup.check()?;
         Ok(Self { setup, clients: Arc::default() })
     }
 
-    /// All members but this one.
-    #[must_use]
     pub fn others(&self) -> Vec<MemberId> {
         let cluster = self.setup.cluster.borrow();
         cluster.members().keys().copied().filter(|member| *member != self.setup.me).collect()
     }
 
     /// Calls one member and waits for its answer until the deadline.
-    ///
-    /// # Errors
-    /// [`RaftCallError`].
     pub async fn call(
         &self,
         to: MemberId,
@@ -125,9 +90,6 @@ impl RaftChannels {
     }
 
     /// Asks one member what it remembers of its newest votes.
-    ///
-    /// # Errors
-    /// [`RaftCallError`].
     pub async fn remembered(
         &self,
         to: MemberId,
@@ -139,9 +101,6 @@ impl RaftChannels {
     }
 
     /// Asks one member to do its step of making shares.
-    ///
-    /// # Errors
-    /// [`RaftCallError`].
     pub async fn make_shares(
         &self,
         to: MemberId,
@@ -190,7 +149,6 @@ impl RaftChannels {
     }
 }
 
-/// Waits for the answer to a call until the deadline.
 async fn answer(
     to: MemberId,
     deadline: Duration,

@@ -21,14 +21,11 @@ const LONGEST_WAIT: Duration = Duration::from_secs(2);
 /// Refusals of a member are reported at most once in this time.
 const REPORT_EVERY: Duration = Duration::from_secs(1);
 
-/// Whether a new stream is admitted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Admission {
     /// It may begin after this time.
     After(Duration),
-    /// It is refused.
     Refused {
-        /// Whether to report that.
         report: bool,
     },
 }

@@ -37,7 +37,6 @@ struct State {
     callers: BTreeMap<MemberId, Caller>,
 }
 
-/// What is known of one member.
 #[derive(Default)]
 struct Caller {
     link: Option<Link>,
@@ -49,7 +48,6 @@ struct Caller {
     moved: Option<Instant>,
 }
 
-/// The connections with one certificate.
 #[derive(Default)]
 struct Connections {
     reconnect_backoff: ReconnectBackoff,

@@ -34,22 +34,17 @@ const CONCURRENT_CALLS: u32 = 64;
 /// How long the status of an ended stream may take to arrive.
 const LAST_STATUS: Duration = Duration::from_secs(1);
 
-/// Why the service ended.
 #[derive(Debug, thiserror::Error)]
 pub enum ServeError {
-    /// The setup was refused.
     #[error(transparent)]
     Setup(#[from] SetupError),
-    /// tonic failed.
     #[error("the service for other cosigners ended: {0}")]
     Transport(#[from] tonic::transport::Error),
 }
 
 /// Serves the other members until the shutdown resolves. Then every link is reported as down and
 /// every connection aborted.
-///
-/// # Errors
-/// [`ServeError`] if the parts of the setup contradict each other, or the service ends by itself.
+/// Fails if the parts of the setup contradict each other, or the service ends by itself.
 pub async fn serve<H: RaftHandler>(
     listener: TcpListener,
     setup: Arc<Setup>,

@@ -17,16 +17,13 @@ pub(super) const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout of the TCP and TLS handshakes together, on either side.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Timeout for the other side's hello.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Flow-control window, in bytes. A precommit with two extensions of the greatest length fits into
 /// it, so it needs no extra round trip.
 pub(super) const WINDOW_BYTES: u32 = 3 << 20;
 
-/// This member's place in the cluster.
 #[derive(Debug)]
 pub struct Setup {
-    /// This member.
     pub me: MemberId,
     /// The certificate and key that sign its incarnations: those of the member list, or what this machine began with
     /// when it took the place of a lost one.
@@ -44,35 +41,21 @@ pub struct Setup {
 /// Why this member cannot connect to the others at all.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    /// The configured id is not in the list.
     #[error("member {0} is not in the member list")]
     NoSuchMember(MemberId),
-    /// The identity belongs to another member or another split.
     #[error(
         "the identity of this cosigner has the certificate {found}, but the member list gives member {me} \
          the certificate {expected}; the identity and cluster.toml are of different members or splits"
     )]
-    OtherIdentity {
-        /// This member.
-        me: MemberId,
-        /// The certificate in the list.
-        expected: CertificatePin,
-        /// The certificate of the identity.
-        found: CertificatePin,
-    },
-    /// The hello was made from another list.
+    OtherIdentity { me: MemberId, expected: CertificatePin, found: CertificatePin },
     #[error("the hello was made from another member list than the one in use")]
     OtherHandshake,
-    /// rustls refuses the identity.
     #[error("the identity cannot be used for TLS: {0}")]
     Tls(#[from] rustls::Error),
 }
 
 impl Setup {
     /// Refuses a setup that the other members would refuse.
-    ///
-    /// # Errors
-    /// [`SetupError`].
     pub fn check(&self) -> Result<(), SetupError> {
         let me = self.me;
         let cluster = self.cluster.borrow();
@@ -90,7 +73,6 @@ impl Setup {
         Ok(())
     }
 
-    /// What the list has of another member.
     pub(super) fn listed(&self, peer: MemberId) -> Option<Member> {
         self.cluster.borrow().members().get(&peer).filter(|_| peer != self.me).cloned()
     }
@@ -101,7 +83,6 @@ impl Setup {
         Hello { serial, present, ..self.hello.clone() }
     }
 
-    /// The certificate and key for connections.
     pub(super) fn shown(&self) -> &Identity {
         self.renewed.as_ref().unwrap_or(&self.identity)
     }

@@ -32,19 +32,15 @@ const HTTP2: &[u8] = b"h2";
 /// The alert for a former certificate. Others that are refused get `certificate_unknown`.
 pub(super) const FORMER_CERTIFICATE: AlertDescription = AlertDescription::HandshakeFailure;
 
-/// Why a certificate was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PinError {
-    /// The dialled address answered with another certificate.
     #[error("it shows the certificate {found}, expected is {expected}; {}", remedy(*member, *owner, *found))]
     OtherServer {
         member: MemberId,
         expected: CertificatePin,
         found: CertificatePin,
-        /// The member that has this certificate.
         owner: Option<MemberId>,
     },
-    /// The caller is no member.
     #[error(
         "the caller's certificate {0} is not another member's; if one was renewed, run `cosigner certificate accept` here"
     )]
@@ -72,7 +68,6 @@ fn remedy(member: MemberId, owner: Option<MemberId>, found: CertificatePin) -> S
 
 /// Decides which certificates a server accepts from its callers.
 pub(crate) trait Callers: Debug + Send + Sync + 'static {
-    /// Why a certificate is refused.
     type Refused: Into<Error>;
 
     /// Checks the certificate of a caller, and those that it sent as its issuers.
@@ -87,7 +82,6 @@ pub(crate) trait Callers: Debug + Send + Sync + 'static {
         false
     }
 
-    /// Whether callers are asked for a certificate.
     fn are_asked(&self) -> bool {
         true
     }
@@ -108,7 +102,6 @@ pub(super) struct Pinned {
 /// Who may be at the other end.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Expected {
-    /// The member that is dialled.
     Member(MemberId),
     /// Every member but this one, which listens.
     OtherThan(MemberId),

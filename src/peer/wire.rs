@@ -37,7 +37,6 @@ mod pb {
 pub const MAX_MESSAGE_BYTES: usize = 4 << 20;
 /// Most signing sets of one kind in one share request.
 pub const MAX_SETS: usize = 16;
-/// Most commitments in one message.
 pub const MAX_COMMITMENTS: usize = 256;
 /// Most signers in one set: a cluster has no more members.
 const MAX_SIGNERS: usize = 15;
@@ -50,93 +49,58 @@ const MAX_INCARNATION_SIGNATURE_BYTES: usize = 64;
 const MAX_SIGNATURE_BYTES: usize = 4096;
 /// Longest name of a software version, in bytes.
 const MAX_SOFTWARE_BYTES: usize = 64;
-/// Longest reason of a failure, in bytes.
 const MAX_REASON_BYTES: usize = 1024;
 
 /// Why a message was not sent, or why a received one was refused and its link closed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
-    /// A required field is absent.
     #[error("{0} is missing")]
     Missing(&'static str),
-    /// A field of fixed length has another length.
     #[error("{field} has {found} bytes, not {expected}")]
     Length {
-        /// The field.
         field: &'static str,
         /// The length that it must have, in bytes.
         expected: usize,
-        /// The length that it has.
         found: usize,
     },
     /// A list or text is longer than an honest member sends.
     #[error("{field} has {found} entries or bytes, at most {limit} are allowed")]
-    TooMany {
-        /// The field.
-        field: &'static str,
-        /// The longest allowed.
-        limit: usize,
-        /// The length that it has.
-        found: usize,
-    },
-    /// A list that needs an entry is empty.
+    TooMany { field: &'static str, limit: usize, found: usize },
     #[error("{0} is empty")]
     Empty(&'static str),
-    /// A list names an entry twice.
     #[error("{field} names {id} twice")]
-    Duplicate {
-        /// The list.
-        field: &'static str,
-        /// The entry.
-        id: u32,
-    },
-    /// A number has no meaning in this field.
+    Duplicate { field: &'static str, id: u32 },
     #[error("{field} has the unknown value {value}")]
-    UnknownValue {
-        /// The field.
-        field: &'static str,
-        /// The number.
-        value: i32,
-    },
+    UnknownValue { field: &'static str, value: i32 },
     /// A text with control characters would garble logs.
     #[error("{0} holds a control character")]
     ControlCharacter(&'static str),
     /// The first message is no hello, or a later one is.
     #[error("hello must be the first message of a stream and only the first")]
     Hello,
-    /// The bytes are no protobuf.
     #[error("the message is not protobuf")]
     NotProtobuf,
-    /// The whole message is too long.
     #[error("the message has {found} bytes, at most {MAX_MESSAGE_BYTES} are allowed")]
     TooLong {
         /// Encoded length in bytes.
         found: usize,
     },
-    /// The chain id is invalid.
     #[error(transparent)]
     Chain(#[from] ChainIdError),
-    /// The height, round or step is invalid.
     #[error(transparent)]
     Hrs(#[from] HrsError),
-    /// The member id is invalid.
     #[error(transparent)]
     Member(#[from] MemberIdError),
-    /// The incarnation belongs to a member that is not in the list.
     #[error("the incarnation is of member {0}, which is not in the member list")]
     UnknownPeer(MemberId),
-    /// The incarnation is not signed by its member.
     #[error(transparent)]
     SignedIncarnation(#[from] SignedIncarnationError),
-    /// A member requests state recovery in the name of another one.
     #[error("member {peer} asks for the state recovery of member {found}, not for its own")]
     OtherMember {
         /// The member that asks, known by its certificate.
         peer: MemberId,
-        /// The member that it names.
         found: MemberId,
     },
-    /// The timestamp is outside Go's range.
     #[error(transparent)]
     Timestamp(#[from] TimestampError),
 }
@@ -151,7 +115,6 @@ pub(super) fn encode(message: Message) -> Result<(Envelope, usize), WireError> {
     Ok((envelope, found))
 }
 
-/// The first message of a stream.
 pub(super) fn encode_hello(hello: &Hello) -> Envelope {
     Envelope { body: Some(pb::envelope::Body::Hello(encode::hello(hello))) }
 }
@@ -213,7 +176,6 @@ pub(super) fn empty_signers(count: usize) -> Envelope {
 
 /// For tests/fuzz: decodes a message from this member of the list as a link does.
 #[cfg(fuzzing)]
-#[must_use]
 pub fn fuzz_decode(bytes: &[u8], members: &Cluster, peer: MemberId) -> Option<Message> {
     <Envelope as codec::Outlined>::check(bytes).ok()?;
     decode(Envelope::decode(bytes).ok()?, &Certificates::first(members), peer).ok()
@@ -221,7 +183,6 @@ pub fn fuzz_decode(bytes: &[u8], members: &Cluster, peer: MemberId) -> Option<Me
 
 /// For tests/fuzz: encodes a message as a link does.
 #[cfg(fuzzing)]
-#[must_use]
 pub fn fuzz_encode(message: Message) -> Option<Vec<u8>> {
     Some(encode(message).ok()?.0.encode_to_vec())
 }

@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use crate::types::{CertificatePin, Cluster, MemberId};
 
-/// What the others accept as the certificate of one member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct MemberCertificates {
     /// Accepted.
@@ -30,7 +29,6 @@ pub struct Certificates {
 /// Why a certificate is not accepted as a member's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    /// The list has no such member.
     #[error("there is no member {0}")]
     NoSuchMember(MemberId),
     /// One certificate for two members: one of them could speak for the other.
@@ -38,52 +36,32 @@ pub enum CertificateError {
         "{certificate} is, or was, the certificate of member {owner}; if it was accepted for that one by mistake, run \
          `cosigner certificate cancel {owner}`"
     )]
-    OfAnother {
-        /// The certificate.
-        certificate: CertificatePin,
-        /// Whose it is.
-        owner: MemberId,
-    },
+    OfAnother { certificate: CertificatePin, owner: MemberId },
     /// The member had it before: somebody else may have its key.
     #[error(
         "{certificate} was replaced at member {member}, and a replaced certificate is not accepted again"
     )]
-    Former {
-        /// The member.
-        member: MemberId,
-        /// The certificate.
-        certificate: CertificatePin,
-    },
-    /// A member that has left had it.
+    Former { member: MemberId, certificate: CertificatePin },
     #[error(
         "{certificate} was the certificate of member {member}, which has left, and is not accepted again; a machine that comes \
          back needs a new identity: run `cosigner member new` there, in an empty home"
     )]
-    HasLeft {
-        /// The certificate.
-        certificate: CertificatePin,
-        /// The member that had it.
-        member: MemberId,
-    },
+    HasLeft { certificate: CertificatePin, member: MemberId },
     /// A renewal that is not finished.
     #[error(
         "member {member} was to use {next}, and has not done so; finish that renewal, or run \
          `cosigner certificate cancel {member}` first"
     )]
     Unfinished {
-        /// The member.
         member: MemberId,
         /// What is accepted besides its present certificate.
         next: CertificatePin,
     },
-    /// The row of a member lacks its certificate of the member list.
     #[error("member {0} never had the certificate that cluster.toml has for it")]
     OtherCluster(MemberId),
 }
 
 impl MemberCertificates {
-    /// Those of a member that has its first certificate.
-    #[must_use]
     pub const fn first(certificate: CertificatePin) -> Self {
         Self { present: certificate, next: None, former: Vec::new() }
     }
@@ -93,7 +71,6 @@ impl MemberCertificates {
     }
 
     /// Whether this is a certificate of the member, or was one. Its key signs for the member.
-    #[must_use]
     pub fn has_had(&self, certificate: CertificatePin) -> bool {
         self.all().any(|known| known == certificate)
     }
@@ -106,7 +83,6 @@ impl MemberCertificates {
 
 impl Certificates {
     /// Those of the member list.
-    #[must_use]
     pub fn first(cluster: &Cluster) -> Self {
         let members = cluster.members().values();
         let first = members.map(|it| (it.id, MemberCertificates::first(it.certificate)));
@@ -114,9 +90,7 @@ impl Certificates {
     }
 
     /// The same for another edition of the list.
-    ///
-    /// # Errors
-    /// [`CertificateError`] if a member joins with a certificate that another one has, or had.
+    /// Fails if a member joins with a certificate that another one has, or had.
     pub fn for_list(&self, cluster: &Cluster) -> Result<Self, CertificateError> {
         let mut next = Self { left: self.left.clone(), ..Self::first(cluster) };
         for (member, known) in self.iter() {
@@ -134,9 +108,6 @@ impl Certificates {
     }
 
     /// Refuses the certificate of a machine that joins if any member has it, or had it.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn check_new(&self, certificate: CertificatePin) -> Result<(), CertificateError> {
         self.check_owner(None, certificate)
     }
@@ -148,7 +119,6 @@ impl Certificates {
         }
     }
 
-    /// The certificates of members that have left.
     pub fn left(&self) -> impl Iterator<Item = (MemberId, CertificatePin)> + '_ {
         self.left.iter().map(|(certificate, member)| (*member, *certificate))
     }
@@ -161,9 +131,7 @@ impl Certificates {
     }
 
     /// The certificates of this member itself: the one that it shows, and all that it had.
-    ///
-    /// # Errors
-    /// [`CertificateError`] if another member has one of them, or had it.
+    /// Fails if another member has one of them, or had it.
     pub fn set_own(
         &mut self,
         me: MemberId,
@@ -183,46 +151,33 @@ impl Certificates {
         Ok(())
     }
 
-    /// Each member's, by its number.
     pub fn iter(&self) -> impl Iterator<Item = (MemberId, &MemberCertificates)> {
         self.members.iter().map(|(member, certificates)| (*member, certificates))
     }
 
-    /// Those of one member.
-    #[must_use]
     pub fn of(&self, member: MemberId) -> Option<&MemberCertificates> {
         self.members.get(&member)
     }
 
-    /// A member's present certificate.
-    #[must_use]
     pub fn present(&self, member: MemberId) -> Option<CertificatePin> {
         self.of(member).map(|it| it.present)
     }
 
-    /// Whether this is a certificate of that member now.
-    #[must_use]
     pub fn accepts(&self, member: MemberId, certificate: CertificatePin) -> bool {
         self.of(member).is_some_and(|it| it.accepts(certificate))
     }
 
-    /// The one member whose certificate this is now.
-    #[must_use]
     pub fn member_by_pin(&self, certificate: CertificatePin) -> Option<MemberId> {
         self.iter().find(|(_, it)| it.accepts(certificate)).map(|(member, _)| member)
     }
 
     /// The member that had this certificate, and has another one now, or has left.
-    #[must_use]
     pub fn former_member(&self, certificate: CertificatePin) -> Option<MemberId> {
         let renewed = self.iter().find(|(_, it)| it.former.contains(&certificate));
         renewed.map(|(member, _)| member).or_else(|| self.left.get(&certificate).copied())
     }
 
     /// Takes over what was stored about a renewed member.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn restore(
         &mut self,
         member: MemberId,
@@ -238,9 +193,6 @@ impl Certificates {
     }
 
     /// Accepts one more certificate of a member. Returns whether anything has changed.
-    ///
-    /// # Errors
-    /// [`CertificateError`].
     pub fn accept(
         &mut self,
         member: MemberId,
@@ -262,9 +214,6 @@ impl Certificates {
     }
 
     /// Accepts a member's next certificate no more, if it has not used it. Returns whether there was one.
-    ///
-    /// # Errors
-    /// [`CertificateError::NoSuchMember`].
     pub fn cancel(&mut self, member: MemberId) -> Result<bool, CertificateError> {
         let known = self.members.get_mut(&member).ok_or(CertificateError::NoSuchMember(member))?;
         Ok(known.next.take().is_some())

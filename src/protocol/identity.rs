@@ -24,25 +24,18 @@ pub struct Identity {
     certified: CertifiedKey,
 }
 
-/// Why there is no usable identity.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The system gave no randomness, or a library refused its own key.
     #[error("a new identity could not be made: {0}")]
     Generate(#[from] rcgen::Error),
-    /// The bytes were not written by [`Identity::to_bytes`].
     #[error("the saved identity is damaged; restore it from a backup of the `keys` directory")]
     Damaged,
-    /// The key does not match the certificate, or TLS cannot use it.
     #[error("the identity cannot be used for TLS: {0}")]
     Unusable(#[from] rustls::Error),
 }
 
 impl Identity {
     /// Generates a new identity from the randomness of the system.
-    ///
-    /// # Errors
-    /// [`IdentityError::Generate`], [`IdentityError::Unusable`].
     pub fn generate() -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let mut params = CertificateParams::default();
@@ -65,14 +58,12 @@ impl Identity {
     }
 
     /// The pin by which the other members recognise the certificate.
-    #[must_use]
     pub fn pin(&self) -> CertificatePin {
         pin_of(&self.certificate)
     }
 
     /// The secret bytes for the keystore: format byte, length of the certificate (4 bytes,
     /// big-endian), certificate, PKCS#8 key.
-    #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<Vec<u8>> {
         let length = u32::try_from(self.certificate.len()).unwrap_or(u32::MAX);
         // Allocate the exact capacity: growing would leave copies of the key in memory.
@@ -86,9 +77,7 @@ impl Identity {
     }
 
     /// Reads what [`Identity::to_bytes`] wrote.
-    ///
-    /// # Errors
-    /// [`IdentityError`] if the bytes are damaged, or the key does not match the certificate.
+    /// Fails if the bytes are damaged, or the key does not match the certificate.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, IdentityError> {
         let rest = bytes.strip_prefix(&[FORMAT]).ok_or(IdentityError::Damaged)?;
         let (length, rest) = rest.split_first_chunk::<4>().ok_or(IdentityError::Damaged)?;
@@ -104,9 +93,7 @@ impl Identity {
     }
 
     /// Signs with the certificate's key.
-    ///
-    /// # Errors
-    /// If rustls cannot use the key.
+    /// Fails if rustls cannot use the key.
     pub(super) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
         let unusable = || rustls::Error::General("the identity is not an Ed25519 key".to_owned());
         let schemes = [SignatureScheme::ED25519];

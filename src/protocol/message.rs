@@ -21,7 +21,6 @@ pub struct RequestId(pub u64);
 /// The first message in both directions of a stream.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// Version of this protocol.
     pub protocol: u32,
     /// `CARGO_PKG_VERSION`.
     pub software: String,
@@ -29,7 +28,6 @@ pub struct Hello {
     pub serial: u64,
     /// The members in it; empty if the sender's release does not say.
     pub present: BTreeSet<MemberId>,
-    /// Hash of the member list.
     pub members: SetupHash,
     /// The sender's incarnation. Nothing is recorded from it (I8).
     pub incarnation: Incarnation,
@@ -37,13 +35,11 @@ pub struct Hello {
 
 impl Hello {
     /// The sender's member list, in short.
-    #[must_use]
     pub fn edition(&self) -> Edition {
         Edition { serial: self.serial, members: self.present.clone() }
     }
 }
 
-/// Everything after the hello.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
     /// Coordinator to member: give shares of a signature over these fields.
@@ -62,13 +58,10 @@ pub enum Message {
     NeedCommitments(u32),
     /// Asks the receiver to coordinate a request of a validator that is connected to the sender.
     Forward(Forward),
-    /// The outcome of a forwarded request.
     Forwarded(Forwarded),
     /// Asks for the watermark of this key. Members ask every second, and a new leader at once.
     AskWatermark {
-        /// The chain.
         chain: ChainId,
-        /// The key.
         key: KeyId,
     },
     /// The answer to [`Self::AskWatermark`]. A member that does not lead also sends it unasked
@@ -77,7 +70,6 @@ pub enum Message {
     /// Announces an incarnation of the sender, which the receiver must record. Asks what the
     /// receiver knows (I8).
     AskRecovery(SignedIncarnation),
-    /// The answer.
     RecoveryAnswer(RecoveryAnswer),
     /// The sender's present incarnation, and whether its disk is proven to be current.
     Standing(Standing),
@@ -94,9 +86,7 @@ pub enum Message {
 pub struct Forward {
     /// The id that the answer repeats.
     pub id: RequestId,
-    /// The chain.
     pub chain: ChainId,
-    /// The content to sign.
     pub fields: Fields,
     /// Vote extension to be signed with a precommit.
     pub extension: Option<Extension>,
@@ -106,26 +96,19 @@ pub struct Forward {
     pub deputy: bool,
 }
 
-/// The answer to a forwarded request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Forwarded {
-    /// Of the request.
     pub id: RequestId,
-    /// How it ended.
     pub outcome: Outcome,
 }
 
 /// What a coordinator makes of a request.
 pub type Outcome = Result<Verdict, Declined>;
 
-/// How a validator's request ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// `signed`
     Signed(Signed),
-    /// `repeated`
     Repeated(Signed),
-    /// `denied`
     Denied(Denial),
     /// `failed`: the validator should ask again.
     NotNow(String),
@@ -135,7 +118,6 @@ pub enum Verdict {
 
 impl Verdict {
     /// The word used in logs and status.
-    #[must_use]
     pub const fn word(&self) -> &'static str {
         match self {
             Self::Signed(_) => "signed",
@@ -151,7 +133,6 @@ impl Verdict {
 pub enum Declined {
     /// It does not lead. This is the leader that it knows, if any.
     NotLeader(Option<MemberId>),
-    /// It cannot use the key.
     KeyUnavailable(String),
 }
 
@@ -169,9 +150,7 @@ pub struct Signed {
 /// A member's watermark for one key: a hint for coordinators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Report {
-    /// The chain.
     pub chain: ChainId,
-    /// The key.
     pub key: KeyId,
     /// The fields that it last agreed to sign, if known.
     pub fields: Option<Fields>,
@@ -193,7 +172,6 @@ pub struct Report {
 
 impl Report {
     /// Of a member that can sign, knows of no signature, and says no more than 0.2.0 did.
-    #[must_use]
     pub const fn of(chain: ChainId, key: KeyId) -> Self {
         Self {
             chain,
@@ -220,11 +198,9 @@ pub type RecoveryBody = cosigner_core::protocol::RecoveryBody<SignedIncarnation>
 /// a wrong one costs a round trip at most.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
-    /// The sender's incarnation.
     pub incarnation: Incarnation,
     /// Whether it gives shares and grants (I8).
     pub state_current: bool,
-    /// The Raft generation of its Raft state.
     pub raft_generation: u64,
     /// Its own incarnation, if its disk is current, and those of others that it has recorded, each signed by its member. Only when
     /// a link is up.
@@ -241,7 +217,6 @@ impl Message {
     }
 
     /// The extension whose bytes the message contains, if any.
-    #[must_use]
     pub const fn extension(&self) -> Option<&Extension> {
         match (self, self.carried()) {
             (Self::Forward(forward), _) => forward.extension.as_ref(),
@@ -252,7 +227,6 @@ impl Message {
 
     /// Whether the message names an extension by its digest. It must not overtake the message with
     /// the bytes.
-    #[must_use]
     pub const fn names_extension(&self) -> bool {
         matches!(self.carried(), Some(Carried::Named(_)))
     }

@@ -7,19 +7,16 @@ use std::fmt;
 /// configured. So the only consequence is that others are asked first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Misbehaviour {
-    /// A share that does not verify.
     WrongShare,
     /// A grant for other bytes, another coordinator or another incarnation.
     WrongGrant,
     /// A signature that does not verify, forwarded as a valid one.
     WrongSignature,
-    /// An answer that was never asked for.
     UnaskedAnswer,
     /// No answer in time.
     Late,
     /// A denial or failure where others signed, or that the rule of this member does not explain.
     Refusal,
-    /// An invalid nonce commitment.
     BadCommitment,
     /// A nonce commitment that this member or another one has sent before.
     ReplayedCommitment,
@@ -34,11 +31,9 @@ pub enum Misbehaviour {
     HeightJump,
     /// A request for bytes that the settings of this member forbid, or that could be a vote.
     ForbiddenBytes,
-    /// An implausible answer to a state recovery.
     WrongRecoveryAnswer,
     /// More requests at a time than one member may have open.
     TooMuch,
-    /// A malformed message.
     MalformedMessage,
     /// An incarnation without a valid signature of its member.
     ForgedIncarnation,
@@ -49,7 +44,6 @@ pub enum Misbehaviour {
 }
 
 impl Misbehaviour {
-    /// Every kind.
     pub const ALL: [Self; 19] = [
         Self::WrongShare,
         Self::WrongGrant,
@@ -73,7 +67,6 @@ impl Misbehaviour {
     ];
 
     /// The word used in metrics, logs and docs.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::WrongShare => "wrong_share",
@@ -100,13 +93,11 @@ impl Misbehaviour {
 
     /// Whether no version of this program ever does this. The member must then wait before its next
     /// stream.
-    #[must_use]
     pub const fn is_malformed(self) -> bool {
         matches!(self, Self::MalformedMessage | Self::ForgedIncarnation)
     }
 
     /// Whether a slow or wrongly configured member does this too, without a fault in its program.
-    #[must_use]
     pub const fn is_common(self) -> bool {
         matches!(self, Self::Late | Self::Refusal | Self::TooMuch | Self::HeightJump)
     }

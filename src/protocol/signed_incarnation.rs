@@ -22,9 +22,7 @@ pub struct SignedIncarnation(UncheckedIncarnation);
 /// An incarnation from a disk or a message, before it is verified.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UncheckedIncarnation {
-    /// The member.
     pub member: MemberId,
-    /// Its incarnation.
     pub incarnation: Incarnation,
     /// The member's certificate, at most [`MAX_CERTIFICATE_BYTES`].
     pub certificate: Vec<u8>,
@@ -32,36 +30,26 @@ pub struct UncheckedIncarnation {
     pub signature: Vec<u8>,
 }
 
-/// Why a reported incarnation is rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignedIncarnationError {
-    /// The certificate was never the member's.
     #[error(
         "the incarnation of member {member} is signed under the certificate {found}, which is none of that member; it has \
          {expected}. If its machine was replaced, take the certificate of member {member} from `cosigner certificate show` on another \
          member, and run `cosigner certificate accept {member}` with it"
     )]
     OtherCertificate {
-        /// The member.
         member: MemberId,
         /// The pin of the member's present one.
         expected: CertificatePin,
-        /// The pin of the certificate that came with the incarnation.
         found: CertificatePin,
     },
-    /// The signature does not verify under the key of the certificate.
     #[error("the incarnation of member {member} is not signed by that member")]
-    NotSigned {
-        /// The member.
-        member: MemberId,
-    },
+    NotSigned { member: MemberId },
 }
 
 impl SignedIncarnation {
     /// Signs an incarnation with the identity of its member.
-    ///
-    /// # Errors
-    /// If the identity cannot sign.
+    /// Fails if the identity cannot sign.
     pub fn begin(
         identity: &Identity,
         member: MemberId,
@@ -72,25 +60,19 @@ impl SignedIncarnation {
         Ok(Self(UncheckedIncarnation { member, incarnation, certificate, signature }))
     }
 
-    /// The member.
-    #[must_use]
     pub const fn member(&self) -> MemberId {
         self.0.member
     }
 
-    /// Its incarnation.
-    #[must_use]
     pub const fn incarnation(&self) -> Incarnation {
         self.0.incarnation
     }
 
     /// The form for a disk or a message.
-    #[must_use]
     pub fn to_unchecked(&self) -> UncheckedIncarnation {
         self.0.clone()
     }
 
-    /// An incarnation without a signature.
     #[cfg(test)]
     pub(crate) const fn unsigned(member: MemberId, incarnation: Incarnation) -> Self {
         Self(UncheckedIncarnation {
@@ -105,9 +87,6 @@ impl SignedIncarnation {
 impl UncheckedIncarnation {
     /// Accepts the incarnation if its certificate is, or was, one of the member and the signature
     /// verifies. A member signs with the first one that its machine had.
-    ///
-    /// # Errors
-    /// [`SignedIncarnationError`].
     pub fn check(
         self,
         known: &MemberCertificates,

@@ -47,10 +47,8 @@ pub(super) struct Shared {
 impl Raft {
     /// Starts Raft on the runtime of the caller. With a new store, every member creates the same
     /// cluster of all `members`; it does not matter which one is first.
-    ///
-    /// # Errors
-    /// [`RaftError`] if the store was not prepared by [`super::create_state`] or cannot be read, this
-    /// member is not one of `members`, or the timing is impossible.
+    /// Fails if the store was not prepared by [`super::create_state`] or cannot be read, this member is not one of `members`,
+    /// or the timing is impossible.
     pub async fn start<T: Transport>(
         me: MemberId,
         members: &BTreeSet<MemberId>,
@@ -142,18 +140,14 @@ impl Raft {
 
     /// Reports the leader and each change. The channel closes when Raft stops at this member; its
     /// last value has the reason.
-    #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.shared.leadership.clone()
     }
 
     /// Stores signatures in the log of a majority. The leader calls this after the replies
     /// were sent. Dropping the future does not remove an entry.
-    ///
-    /// # Errors
-    /// [`RaftError::NotLeader`]; [`RaftError::SteppingDown`]; [`RaftError::Entry`] if members would ignore one, and then only
-    /// the others are stored;
-    /// [`RaftError::Deadline`] if no majority stored it in time; [`RaftError::Stopped`].
+    /// Fails with [`RaftError::NotLeader`]; [`RaftError::SteppingDown`]; [`RaftError::Entry`] if members would ignore one, and
+    /// then only the others are stored; [`RaftError::Deadline`] if no majority stored it in time; [`RaftError::Stopped`].
     pub async fn replicate(&self, signatures: Vec<Settled>) -> Result<(), RaftError> {
         let mut ignored = Ok(());
         let is_fit = |settled: &Settled| match settled.hrs() {
@@ -178,13 +172,11 @@ impl Raft {
     }
 
     /// The newest settled signature that has been applied here. A hint: verify it before use.
-    #[must_use]
     pub fn settled(&self, chain: &ChainId, key: &KeyId) -> Option<Settled> {
         self.shared.view.settled(chain, key)
     }
 
     /// Term and log positions, for metrics and status.
-    #[must_use]
     pub fn status(&self) -> RaftStatus {
         RaftStatus::of(&self.shared.core.metrics().borrow())
     }

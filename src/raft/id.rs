@@ -17,7 +17,6 @@ pub struct RaftId {
     raft_generation: u64,
 }
 
-/// Why a Raft id was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RaftIdError {
     /// Generations begin at 1, and leave 8 bits for the member.
@@ -25,19 +24,10 @@ pub enum RaftIdError {
     Generation(u64),
     /// The low 8 bits are no valid member id.
     #[error("Raft id {id} names no member: {source}")]
-    Member {
-        /// The id.
-        id: u64,
-        /// Why it is invalid.
-        source: MemberIdError,
-    },
+    Member { id: u64, source: MemberIdError },
 }
 
 impl RaftId {
-    /// The member's id in this generation.
-    ///
-    /// # Errors
-    /// [`RaftIdError::Generation`].
     pub const fn new(member: MemberId, raft_generation: u64) -> Result<Self, RaftIdError> {
         if raft_generation == 0 || raft_generation > u64::MAX >> MEMBER_BITS {
             return Err(RaftIdError::Generation(raft_generation));
@@ -46,29 +36,22 @@ impl RaftId {
     }
 
     /// The id with this number.
-    ///
-    /// # Errors
-    /// [`RaftIdError`] if there is no such member or generation.
+    /// Fails if there is no such member or generation.
     pub fn from_number(id: u64) -> Result<Self, RaftIdError> {
         let member =
             MemberId::new(id & MEMBER_MASK).map_err(|source| RaftIdError::Member { id, source })?;
         Self::new(member, id >> MEMBER_BITS)
     }
 
-    /// The id as a number for openraft.
-    #[must_use]
     pub const fn number(self) -> u64 {
         self.raft_generation << MEMBER_BITS | self.member.get() as u64
     }
 
-    /// The member.
-    #[must_use]
     pub const fn member(self) -> MemberId {
         self.member
     }
 
     /// The generation of the member's Raft state, from 1.
-    #[must_use]
     pub const fn raft_generation(self) -> u64 {
         self.raft_generation
     }
@@ -76,9 +59,7 @@ impl RaftId {
 
 /// Prepares a new store for Raft. All members of a new cluster have generation 1. A member that
 /// lost its state takes a generation that it never had.
-///
-/// # Errors
-/// [`RaftError::StateExists`] if the store was prepared before; a store error.
+/// Fails with [`RaftError::StateExists`] if the store was prepared before.
 pub fn create_state(store: &Store, raft_generation: u64) -> Result<(), RaftError> {
     if raft_generation == 0 || raft_generation > u64::MAX >> MEMBER_BITS {
         return Err(RaftIdError::Generation(raft_generation).into());
@@ -90,9 +71,7 @@ pub fn create_state(store: &Store, raft_generation: u64) -> Result<(), RaftError
 }
 
 /// The Raft generation of a store; `None` if it was not prepared for Raft.
-///
-/// # Errors
-/// A store error; [`RaftError::NoState`] if it is damaged.
+/// Fails with [`RaftError::NoState`] if it is damaged.
 pub fn raft_generation_of(store: &Store) -> Result<Option<u64>, RaftError> {
     let Some(bytes) = store.get(META, GENERATION)? else { return Ok(None) };
     let bytes: [u8; 8] = bytes.try_into().map_err(|_| RaftError::NoState)?;

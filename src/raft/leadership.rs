@@ -7,10 +7,8 @@ use tokio::sync::watch;
 use super::RaftId;
 use crate::types::MemberId;
 
-/// This member's current role in Raft.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
-    /// It is the leader.
     Leader,
     /// It follows, or waits for a leader.
     Follower,
@@ -23,11 +21,8 @@ pub enum Role {
 /// The leader, as far as this member knows. Order and speed depend on it, safety does not.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Leadership {
-    /// Raft's term.
     pub term: u64,
-    /// The leader, if one is known.
     pub leader: Option<MemberId>,
-    /// This member's role.
     pub role: Role,
     /// Why Raft has stopped at this member. Only a restart of the process starts it again.
     pub failed: Option<String>,
@@ -37,11 +32,8 @@ pub struct Leadership {
 /// entry yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftStatus {
-    /// Raft's term.
     pub term: u64,
-    /// Newest entry of the log.
     pub last_log: Option<u64>,
-    /// Newest entry that is applied.
     pub applied: Option<u64>,
     /// Newest entry that the snapshot covers.
     pub snapshot: Option<u64>,
@@ -53,7 +45,6 @@ pub(super) type Metrics = RaftMetrics<u64, EmptyNode>;
 
 impl Role {
     /// The name in the logs and the status.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Leader => "leader",
@@ -65,8 +56,6 @@ impl Role {
 }
 
 impl Leadership {
-    /// Whether this member leads.
-    #[must_use]
     pub fn is_leader(&self) -> bool {
         self.role == Role::Leader
     }

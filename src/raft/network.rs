@@ -31,25 +31,12 @@ pub trait Transport: Clone + Send + Sync + 'static {
     ) -> impl Future<Output = Result<Vec<u8>, TransportError>> + Send;
 }
 
-/// Why a call has no answer.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    /// The payload could not be sent, or its answer not be received.
     #[error("member {to} is unreachable: {reason}")]
-    Unreachable {
-        /// The member.
-        to: MemberId,
-        /// The error of the connection.
-        reason: String,
-    },
-    /// The answer did not come in time.
+    Unreachable { to: MemberId, reason: String },
     #[error("member {to} did not answer within {deadline:?}")]
-    Deadline {
-        /// The member.
-        to: MemberId,
-        /// The deadline.
-        deadline: Duration,
-    },
+    Deadline { to: MemberId, deadline: Duration },
 }
 
 /// A message and the Raft id of its receiver. A re-added member must not answer for its earlier
@@ -76,7 +63,6 @@ pub(super) enum Request {
 /// invents terms could otherwise exhaust the number, and stop the others.
 pub(super) const MAX_TERM_JUMP: u64 = 1 << 32;
 
-/// The answer to a request.
 #[derive(Serialize, Deserialize)]
 pub(super) enum RaftReply {
     Append(AppendEntriesResponse<u64>),
@@ -117,7 +103,6 @@ impl Request {
         member(self.vote().leader_id.node_id)
     }
 
-    /// The term of the message.
     pub(super) fn term(&self) -> u64 {
         self.vote().leader_id.term
     }
@@ -151,7 +136,6 @@ pub(super) struct Network<T> {
     pub(super) pause: Duration,
 }
 
-/// Sends requests to one member.
 pub(super) struct PeerClient<T> {
     transport: T,
     to: Result<RaftId, RaftIdError>,

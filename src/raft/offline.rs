@@ -10,9 +10,6 @@ use openraft::EntryPayload;
 
 /// Returns every settled signature of a chain's key in the snapshot and the log, applied or not, in
 /// no order. They are hints: verify them before use. Unreadable entries are skipped.
-///
-/// # Errors
-/// [`RaftError::Store`] if the database fails.
 pub fn settled_in(store: &Store, chain: &ChainId, key: &KeyId) -> Result<Vec<Settled>, RaftError> {
     let mut found = Vec::new();
     for (_, record) in store.scan(SNAPSHOT, ..)? {
@@ -31,9 +28,7 @@ pub fn settled_in(store: &Store, chain: &ChainId, key: &KeyId) -> Result<Vec<Set
 /// Removes all settled signatures of a chain's key from the snapshot and the log, durably. The log
 /// keeps the rest of each entry, or an empty one, so that the members agree again if all of them do this
 /// while they are stopped.
-///
-/// # Errors
-/// [`RaftError::Store`] if the database fails, [`RaftError::Stopped`] if an entry cannot be written.
+/// Fails with [`RaftError::Store`] if the database fails, [`RaftError::Stopped`] if an entry cannot be written.
 pub fn forget_in(store: &Store, chain: &ChainId, key: &KeyId) -> Result<(), RaftError> {
     let mut batch = Batch::new().delete(SNAPSHOT, &snapshot_key(chain, key));
     for (place, record) in store.scan(LOG, ..)? {

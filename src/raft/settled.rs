@@ -9,7 +9,6 @@ use crate::types::{Algorithm, ChainId, ChainIdError, Hrs, KeyId, PublicKeyError,
 
 /// Longest sign bytes that are replicated. Those of real votes and proposals have less than 256.
 const MAX_SIGN_BYTES: usize = 1024;
-/// Longest signature that is replicated, in bytes.
 const MAX_SIGNATURE_BYTES: usize = 4096;
 
 /// A signature and its sign bytes. To the other members it is a hint: they verify it before they
@@ -17,55 +16,33 @@ const MAX_SIGNATURE_BYTES: usize = 4096;
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "Wire", try_from = "Wire")]
 pub struct Settled {
-    /// The chain.
     pub chain: ChainId,
-    /// The key that signed.
     pub key: KeyId,
     /// Canonical sign bytes of the vote or proposal.
     pub sign_bytes: Vec<u8>,
-    /// The signature over them.
     pub signature: Signature,
 }
 
 /// Why an entry is not accepted in the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettledError {
-    /// The sign bytes would not fit into a log record.
     #[error("sign bytes of {bytes} bytes are not replicated; at most {MAX_SIGN_BYTES} are")]
     SignBytesTooLong {
         /// Their length.
         bytes: usize,
     },
-    /// The signature would not fit into a log record.
     #[error("a signature of {bytes} bytes is not replicated; at most {MAX_SIGNATURE_BYTES} are")]
-    SignatureTooLong {
-        /// Its length.
-        bytes: usize,
-    },
-    /// The signatures of one entry would not fit into a log record.
+    SignatureTooLong { bytes: usize },
     #[error("the signatures of an entry have {bytes} bytes, more than fit into a record")]
-    EntryTooLong {
-        /// Their length.
-        bytes: usize,
-    },
-    /// The sign bytes are not canonical.
+    EntryTooLong { bytes: usize },
     #[error("not the sign bytes of a vote or proposal: {0}")]
     SignBytes(#[from] CanonicalError),
-    /// The sign bytes are of another chain.
     #[error("sign bytes of chain {found} in an entry for chain {expected}")]
-    Chain {
-        /// Chain of the entry.
-        expected: ChainId,
-        /// Chain in the sign bytes.
-        found: ChainId,
-    },
-    /// The chain id is invalid.
+    Chain { expected: ChainId, found: ChainId },
     #[error(transparent)]
     ChainId(#[from] ChainIdError),
-    /// The algorithm is unknown.
     #[error(transparent)]
     Algorithm(#[from] PublicKeyError),
-    /// A field is not valid hexadecimal or base64.
     #[error("the field {0} of an entry is not valid hexadecimal or base64")]
     Encoding(&'static str),
 }
@@ -73,9 +50,7 @@ pub enum SettledError {
 impl Settled {
     /// Checks the entry as the members do before they apply it, and returns its height, round and
     /// step.
-    ///
-    /// # Errors
-    /// [`SettledError`] if members would ignore the entry.
+    /// Fails if members would ignore the entry.
     pub fn hrs(&self) -> Result<Hrs, SettledError> {
         self.check_lengths()?;
         let (chain, fields) = parse_sign_bytes(&self.sign_bytes)?;
@@ -100,7 +75,6 @@ impl Settled {
     }
 }
 
-/// The entry in JSON.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Wire {
     chain: String,

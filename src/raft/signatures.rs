@@ -35,7 +35,6 @@ impl Signatures {
         packed.into_iter().map(|(entry, _)| entry).collect()
     }
 
-    /// All of them.
     pub(super) fn into_iter(self) -> impl Iterator<Item = Settled> {
         std::iter::once(self.first).chain(self.more)
     }

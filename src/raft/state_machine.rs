@@ -20,7 +20,6 @@ use crate::types::{ChainId, Hrs, KeyId};
 
 const SNAPSHOT_META: &[u8] = b"snapshot";
 
-/// The applied state.
 #[derive(Default)]
 struct Applied {
     last: Option<LogId>,
@@ -28,7 +27,6 @@ struct Applied {
     newest: BTreeMap<(ChainId, KeyId), (Hrs, Settled)>,
 }
 
-/// Read access to the applied state.
 #[derive(Clone, Default)]
 pub(super) struct View(Arc<RwLock<Applied>>);
 
@@ -119,7 +117,6 @@ impl Disk {
     }
 }
 
-/// The key of a chain's entry in a snapshot.
 pub(super) fn snapshot_key(chain: &ChainId, key: &KeyId) -> Vec<u8> {
     [key.as_bytes().as_slice(), chain.as_str().as_bytes()].concat()
 }

@@ -30,7 +30,6 @@ pub(super) type Fault = StorageError<u64>;
 pub(super) const META: &str = "raft";
 /// Namespace of the log. The keys are big-endian indices, the values entries.
 pub(super) const LOG: &str = "raft/log";
-/// Namespace of the snapshot's contents.
 pub(super) const SNAPSHOT: &str = "raft/snapshot";
 
 /// Converts a failed read for openraft, which then stops at this member.
@@ -43,7 +42,6 @@ pub(super) fn write_error(error: &StoreError) -> Fault {
     StorageIOError::write(AnyError::new(error)).into()
 }
 
-/// Reads a single record.
 pub(super) fn read_meta<T: DeserializeOwned>(
     store: &Store,
     key: &[u8],

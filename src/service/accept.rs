@@ -29,7 +29,6 @@ const CONNECTIONS: usize = 16;
 const CALLS: u32 = 4;
 /// Longest message: a payload and the id before it.
 const MAX_MESSAGE_BYTES: usize = MAX_PAYLOAD_BYTES + 4096;
-/// Longest header of a call, in bytes.
 const MAX_HEADER_BYTES: u32 = 16 * 1024;
 
 /// Timeout of a call, including the time to read it.
@@ -39,20 +38,15 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 /// How long a ping may stay unanswered before the connection ends.
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The parts of the service.
 pub struct Serving {
-    /// The port.
     pub listener: TcpListener,
     /// The certificate; `None` serves without TLS, on loopback only.
     pub identity: Option<Identity>,
-    /// The keys.
     pub directory: Arc<Directory>,
 }
 
 /// Serves until the shutdown resolves, then finishes the calls in progress.
-///
-/// # Errors
-/// If the certificate cannot be used, or tonic fails.
+/// Fails if the certificate cannot be used, or tonic fails.
 pub async fn serve(
     serving: Serving,
     shutdown: impl Future<Output = ()> + Send + 'static,

@@ -5,7 +5,6 @@ use std::fmt;
 
 use crate::types::CertificatePin;
 
-/// The callers of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Callers {
     /// Every client that reaches the port.
@@ -14,37 +13,28 @@ pub enum Callers {
     Pinned(BTreeSet<CertificatePin>),
 }
 
-/// Why a list of callers was refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallersError {
-    /// A text is no hash of a certificate.
     #[error(
         "{0:?} is no caller: it takes the SHA-256 of the certificate in DER, as in \"sha256:\" and 64 digits; \
          openssl x509 -in client.pem -outform der | sha256sum prints them"
     )]
     Pin(String),
-    /// The list is empty.
     #[error(
         "callers is an empty list, so no client may use the key: name certificates, or remove the key"
     )]
     Nobody,
-    /// The value is neither a list nor `"any"`.
     #[error("callers is a list of certificates, [\"sha256:…\"], or \"any\"")]
     Form,
 }
 
 impl Callers {
-    /// Parses a list of pins.
-    ///
-    /// # Errors
-    /// [`CallersError`].
     pub fn pinned<'t>(pins: impl IntoIterator<Item = &'t str>) -> Result<Self, CallersError> {
         let pins = pins.into_iter().map(pin).collect::<Result<BTreeSet<_>, _>>()?;
         if pins.is_empty() { Err(CallersError::Nobody) } else { Ok(Self::Pinned(pins)) }
     }
 
     /// Whether this caller may use the key; `None` is a caller without a certificate.
-    #[must_use]
     pub fn include(&self, caller: Option<CertificatePin>) -> bool {
         match self {
             Self::Any => true,

@@ -10,7 +10,6 @@ use tokio::net::TcpStream;
 use crate::peer::{AbortHandle, Abortable};
 use crate::types::CertificatePin;
 
-/// One open connection.
 #[derive(Debug)]
 pub(super) struct Connection {
     pub(super) address: SocketAddr,
@@ -28,7 +27,6 @@ pub(super) struct Connection {
 #[derive(Debug)]
 pub(super) struct Busy(Arc<Connection>);
 
-/// The open connections.
 #[derive(Debug)]
 pub(super) struct Registry {
     limit: usize,
@@ -47,7 +45,6 @@ pub(super) trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Io for S {}
 
 impl Connection {
-    /// The caller, known by its certificate.
     pub(super) fn caller(&self) -> Option<CertificatePin> {
         self.certificate.get().copied()
     }
@@ -123,7 +120,6 @@ mod tests {
         tokio::time::timeout(Duration::from_secs(5), read).await.is_ok_and(|read| read.is_err())
     }
 
-    /// A socket's two ends.
     async fn pair(listener: &TcpListener) -> (TcpStream, TcpStream, SocketAddr) {
         let address = listener.local_addr().unwrap();
         let (ours, theirs) = tokio::join!(listener.accept(), TcpStream::connect(address));

@@ -9,23 +9,17 @@ use super::job::Job;
 use crate::backend::{KeyFault, NotForService, OpenError};
 use crate::types::{Algorithm, CertificatePin, PublicKey};
 
-/// The settings of a key.
 #[derive(Clone, Debug)]
 pub struct KeyFacts {
-    /// Its name on the wire.
     pub id: String,
-    /// Its algorithm.
     pub algorithm: Algorithm,
     /// Its backend, as named in `cosigner.toml`.
     pub backend: &'static str,
-    /// The callers that may use it.
     pub callers: Callers,
 }
 
-/// Why a key cannot sign now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Trouble {
-    /// The cause as one word.
     pub cause: &'static str,
     /// The explanation for the log and `/status`. Callers receive only the word.
     pub text: String,
@@ -60,15 +54,12 @@ impl Trouble {
 /// The state of a key for `/status`.
 #[derive(Clone, Debug)]
 pub struct KeyStatus {
-    /// Its settings.
     pub facts: KeyFacts,
-    /// Its public key, once known.
     pub public_key: Option<PublicKey>,
     /// Signatures since the start.
     pub signed: u64,
     /// Permitted requests that failed.
     pub failed: u64,
-    /// Why it cannot be used now.
     pub trouble: Option<Trouble>,
 }
 
@@ -101,7 +92,6 @@ struct State {
 pub(super) enum NotQueued {
     /// Too many requests are waiting.
     Full,
-    /// The service has stopped.
     Stopped,
 }
 
@@ -143,7 +133,6 @@ impl Directory {
     }
 
     /// The state of all keys, sorted by id.
-    #[must_use]
     pub fn statuses(&self) -> Vec<KeyStatus> {
         self.keys.values().map(|entry| entry.status()).collect()
     }

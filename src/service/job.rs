@@ -6,7 +6,6 @@ use tokio::sync::oneshot;
 
 use super::directory::Trouble;
 
-/// One request to sign.
 #[derive(Debug)]
 pub(super) struct Job {
     pub(super) payload: Vec<u8>,
@@ -15,13 +14,13 @@ pub(super) struct Job {
     pub(super) reply: oneshot::Sender<Result<Vec<u8>, Failure>>,
 }
 
-/// Why a request was not signed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Failure {
     /// The key cannot be used, because of its backend or because a chain uses it.
     Key(Trouble),
     /// The payload is longer than this key can sign.
-    TooLong { limit: usize },
-    /// The payload is no digest.
+    TooLong {
+        limit: usize,
+    },
     Payload(String),
 }

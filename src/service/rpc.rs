@@ -29,7 +29,6 @@ const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 /// Most characters of an unknown id that are repeated in the answer.
 const ID_SHOWN: usize = 128;
 
-/// The service.
 pub(super) struct Rpc {
     directory: Arc<Directory>,
     refused: Arc<Refused>,

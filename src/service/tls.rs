@@ -24,48 +24,25 @@ use crate::types::{CertificatePin, UnixMillis};
 /// Longest certificate chain or key, in bytes.
 const MAX_BYTES: usize = 64 * 1024;
 
-/// The service's certificate and private key.
 #[derive(Clone)]
 pub struct Identity(Arc<CertifiedKey>);
 
-/// Why the identity was refused.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// The file of the certificate cannot be read.
     #[error("{path}: {source}", path = path.display())]
-    Read {
-        /// The file.
-        path: PathBuf,
-        /// The system's error.
-        source: std::io::Error,
-    },
-    /// The file of the key is missing, readable by others, or too large.
+    Read { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Key(#[from] SecretFileError),
-    /// The file has no certificate or key in PEM.
     #[error("{path}: no {what} in PEM; put the service's own there, as openssl writes it", path = path.display())]
-    Pem {
-        /// The file.
-        path: PathBuf,
-        /// The expected content.
-        what: &'static str,
-    },
-    /// The two files do not belong together, or TLS does not support this kind of key.
+    Pem { path: PathBuf, what: &'static str },
     #[error("{path}: cannot be used for TLS with the certificate of the service: {source}", path = path.display())]
-    Unusable {
-        /// The key's file.
-        path: PathBuf,
-        /// rustls's error.
-        source: Error,
-    },
+    Unusable { path: PathBuf, source: Error },
 }
 
 impl Identity {
     /// Reads the certificate, with those of its issuers if there are any, and the private key, both
     /// in PEM.
-    ///
-    /// # Errors
-    /// [`IdentityError`], which never contains a part of the key.
+    /// Fails with [`IdentityError`], which never contains a part of the key.
     pub fn read(certificate: &Path, key: &Path) -> Result<Self, IdentityError> {
         let pem = |path: &Path, what| IdentityError::Pem { path: path.to_owned(), what };
         let text = std::fs::read(certificate)
@@ -85,7 +62,6 @@ impl Identity {
     }
 
     /// What to tell the operator if callers refuse the certificate for its age, or will within a month.
-    #[must_use]
     pub fn expiry(&self, now: UnixMillis) -> Option<String> {
         const DAY: u64 = 86_400;
         let certificate = EndEntityCert::try_from(self.0.cert.first()?).ok()?;

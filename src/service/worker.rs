@@ -28,15 +28,12 @@ pub type Open = Box<dyn FnMut() -> Result<Box<dyn WholeKey>, OpenError> + Send>;
 pub struct Opened {
     /// The key, if its backend could be reached.
     pub key: Option<Box<dyn WholeKey>>,
-    /// The public key in the settings.
     pub pinned: Option<PublicKey>,
-    /// Opens the backend again.
     pub open: Open,
     /// The keys of all chains of this home.
     pub chains: Arc<ConsensusKeys>,
 }
 
-/// The state of one key's thread.
 pub struct Worker {
     entry: Arc<Entry>,
     jobs: Receiver<Job>,
@@ -44,7 +41,6 @@ pub struct Worker {
     opened: Opened,
 }
 
-/// Whether the key can be used.
 enum Held {
     /// The backend has not been reached yet. Try again from this time on.
     Unopened { retry_at: Instant },

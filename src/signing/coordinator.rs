@@ -43,18 +43,12 @@ use signing_session::{SigningRequest, SigningSession};
 /// Asks for as many commitments as a member makes at once.
 const NEED_COMMITMENTS: Message = Message::NeedCommitments(8);
 
-/// Where a request came from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Origin {
     /// A validator connected to this node. The composition root assigns the number.
     Validator(u64),
     /// Another member, which forwarded the request.
-    Peer {
-        /// The link it came by.
-        link: LinkId,
-        /// The id that the member gave it.
-        id: RequestId,
-    },
+    Peer { link: LinkId, id: RequestId },
 }
 
 /// What a whole key is asked to sign. It identifies one use of the key.
@@ -68,19 +62,35 @@ pub(crate) struct Content {
 /// An action that the coordinator asks the engine to carry out.
 pub(crate) enum Action {
     /// Ask a member, perhaps this one.
-    Send { to: MemberId, message: Message },
+    Send {
+        to: MemberId,
+        message: Message,
+    },
     /// Nothing that the engine has to look at.
     Effect(Effect),
     /// Use the whole key: a quorum has granted it.
-    UseKey { chain: ChainId, content: Content, granted: Granted },
+    UseKey {
+        chain: ChainId,
+        content: Content,
+        granted: Granted,
+    },
     /// Use the whole key for raw bytes, after any votes that wait for it.
-    SignRaw { chain: ChainId, session: SessionId, allowed: RawAllowed },
-    /// Answer a request.
-    Finish { origin: Origin, outcome: Outcome, trace: Box<RequestTrace> },
+    SignRaw {
+        chain: ChainId,
+        session: SessionId,
+        allowed: RawAllowed,
+    },
+    Finish {
+        origin: Origin,
+        outcome: Outcome,
+        trace: Box<RequestTrace>,
+    },
     /// Replicate a new signature.
     Settle(Settled),
-    /// Record the misbehaviour of a member.
-    Blame { member: MemberId, kind: Misbehaviour },
+    Blame {
+        member: MemberId,
+        kind: Misbehaviour,
+    },
 }
 
 /// The leader's side of signing, for all chains.
@@ -108,7 +118,6 @@ pub(crate) struct Present<'a> {
 impl Coordinator {
     /// Creates a coordinator for these chains. `session_base` is random and makes session ids
     /// unique.
-    #[must_use]
     pub fn new(
         me: MemberId,
         incarnation: Incarnation,
@@ -131,7 +140,6 @@ impl Coordinator {
         }
     }
 
-    /// Members have joined or left.
     pub(crate) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
         self.member_table.set_members(members);
     }
@@ -179,7 +187,6 @@ impl Coordinator {
         }
     }
 
-    /// Takes a request to coordinate.
     pub(crate) fn take_request(
         &mut self,
         chain: &ChainId,
@@ -310,7 +317,6 @@ impl Coordinator {
         }
     }
 
-    /// A message from the member has arrived.
     pub(crate) fn heard(&mut self, member: MemberId) {
         self.member_table.heard(member);
     }
@@ -388,14 +394,12 @@ impl Coordinator {
         self.chain_queues.get(chain).is_some_and(ChainQueue::has_former_shares)
     }
 
-    /// Keeps a verified signature for repeats.
     pub(crate) fn learn(&mut self, chain: &ChainId, verified: Verified) {
         if let Some(queue) = self.chain_queues.get_mut(chain) {
             queue.learn(verified);
         }
     }
 
-    /// The highest signature known of a chain.
     pub(crate) fn settled(&self, chain: &ChainId) -> Option<&Verified> {
         self.chain_queues.get(chain)?.settled.as_ref()
     }

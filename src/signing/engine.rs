@@ -68,7 +68,6 @@ const MOST_FORWARDED: usize = 64;
 /// Nonces generated at once for a coordinator that has just connected or runs short.
 const REFILL: usize = POOL_TARGET / 8;
 
-/// One node's side of signing.
 pub struct Engine<R> {
     cx: Context,
     requests: Requests,
@@ -87,7 +86,6 @@ pub struct Engine<R> {
 
 impl<R: TryCryptoRng> Engine<R> {
     /// Creates a node that has no links yet and knows no leader.
-    #[must_use]
     pub fn new(mut options: EngineOptions, rng: R, now: Instant, wall: UnixMillis) -> Self {
         let (me, incarnation) = (options.me, options.signed_incarnation.incarnation());
         let state_current = match options.start {
@@ -255,8 +253,6 @@ impl<R: TryCryptoRng> Engine<R> {
         true
     }
 
-    /// Whether [`Self::work_raw`] has something to do.
-    #[must_use]
     pub fn has_raw_work(&self) -> bool {
         !self.raw_work.is_empty()
     }
@@ -658,8 +654,6 @@ impl<R: TryCryptoRng> Engine<R> {
 
     // ---- time -----------------------------------------------------------------------------------
 
-    /// When to send [`Input::Timer`].
-    #[must_use]
     pub fn next_timer(&self) -> Instant {
         let timers = [
             self.requests.next_timer(),
@@ -767,7 +761,6 @@ impl<R: TryCryptoRng> Engine<R> {
     // ---- status ---------------------------------------------------------------------------------
 
     /// The state that `/status` shows.
-    #[must_use]
     pub fn snapshot(&self) -> Snapshot {
         let cx = &self.cx;
         let nonces_ready = cx.coordinator.nonces_ready();
@@ -825,7 +818,6 @@ impl<R: TryCryptoRng> Engine<R> {
 
     /// Whether a write that this start needs has failed. This process then never signs, but a
     /// restart may help.
-    #[must_use]
     pub const fn has_failed_to_start(&self) -> bool {
         self.recovery.has_failed_to_start()
     }

@@ -27,9 +27,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
 /// What `/status` and `/readyz` show of an unfinished state recovery.
 #[derive(Clone, Debug, Default)]
 pub struct RecoverySnapshot {
-    /// Answers needed.
     pub needed: usize,
-    /// Members whose answers count.
     pub counted: BTreeSet<MemberId>,
     /// Members whose answer is missing or does not count, with the reason.
     pub missing: BTreeMap<MemberId, Option<String>>,
@@ -45,7 +43,6 @@ pub(crate) struct StateRecovery {
     needed: usize,
     /// The highest incarnation of each other member in the answers so far.
     heard: BTreeMap<MemberId, SignedIncarnation>,
-    /// Incarnations of other members that are on disk.
     stored: BTreeMap<MemberId, Incarnation>,
     /// Members whose incarnation is being written.
     storing: BTreeSet<MemberId>,
@@ -74,7 +71,6 @@ enum Phase {
     Superseded,
 }
 
-/// Why a member cannot be asked.
 const UNLISTED: &str = "another member says that it has a share, and this cosigner's cluster.toml does not have it: \
      stop this cosigner, run `cosigner member add`, and start it again";
 
@@ -97,7 +93,6 @@ struct PendingAnswer {
 }
 
 impl StateRecovery {
-    /// Takes its part of the options.
     pub(crate) fn new(options: &mut EngineOptions, now: Instant) -> Self {
         let signed_incarnation = options.signed_incarnation.clone();
         let (phase, needed, lost, stop_waiting_at) = match options.start {
@@ -272,7 +267,6 @@ impl StateRecovery {
 
     /// Whether a write that this start needs has failed. This process then never signs, but a
     /// restart may help.
-    #[must_use]
     pub(crate) const fn has_failed_to_start(&self) -> bool {
         matches!(self.phase, Phase::Failed)
     }
@@ -453,7 +447,6 @@ impl StateRecovery {
         self.prove_if_written(cx);
     }
 
-    /// The file of a chain is written.
     pub(crate) fn file_written(&mut self, cx: &mut Context, receipt: &Watermarked) {
         if let Phase::Adopting(adoption, _) = &mut self.phase {
             adoption.written(receipt);

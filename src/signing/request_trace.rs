@@ -8,23 +8,17 @@ use crate::types::{ChainId, Hrs, MemberId};
 /// The data of the log line of a request: its times and who took part.
 #[derive(Clone, Debug)]
 pub struct RequestTrace {
-    /// The chain.
     pub chain: ChainId,
-    /// Kind of signature.
     pub kind: Kind,
-    /// Height, round and step.
     pub hrs: Hrs,
     /// First 8 hex digits of the block hash, or `nil` if the vote is for no block.
     pub block: String,
-    /// When the request was received here.
     pub received: Instant,
     /// When the first share request left.
     pub ordered: Option<Instant>,
-    /// When the signature was complete.
     pub settled: Option<Instant>,
     /// Members whose shares are in the signature.
     pub signers: Vec<MemberId>,
-    /// Signing sets opened.
     pub sets: u32,
     /// Members that sent an invalid share.
     pub culprits: Vec<MemberId>,
@@ -33,12 +27,9 @@ pub struct RequestTrace {
     pub answers: Vec<TracedAnswer>,
 }
 
-/// What one member answered to the coordinator.
 #[derive(Clone, Debug)]
 pub struct TracedAnswer {
-    /// The member.
     pub member: MemberId,
-    /// When its answer arrived.
     pub at: Option<Instant>,
     /// Why it gave no share or grant, in a word; empty if it did.
     pub refused: &'static str,
@@ -64,7 +55,6 @@ impl RequestTrace {
     }
 
     /// Whether the vote is for no block.
-    #[must_use]
     pub fn is_nil(&self) -> bool {
         self.block == "nil"
     }

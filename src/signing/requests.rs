@@ -56,7 +56,6 @@ pub(crate) struct Requests {
     /// Every forwarding of a request, until the request ends.
     forwards: HashMap<RequestId, Sent>,
     next_id: u64,
-    /// The record of each member as a coordinator.
     health: BTreeMap<MemberId, CoordinatorHealth>,
     /// How long each chain has been failing.
     failure_timers: HashMap<ChainId, FailureTimer>,
@@ -93,7 +92,6 @@ impl Pending {
     }
 }
 
-/// One forwarding of a request.
 #[derive(Clone, Copy)]
 struct Sent {
     ticket: u64,
@@ -109,7 +107,6 @@ impl Requests {
         Self { pending, paused, keep_open, forwards, next_id: 0, health, failure_timers }
     }
 
-    /// Takes a request of a validator.
     pub(crate) fn ask(
         &mut self,
         cx: &mut Context,
@@ -432,7 +429,6 @@ impl Requests {
 
     // ---- answers to validators ------------------------------------------------------------------
 
-    /// Ends a request of a validator.
     pub(crate) fn conclude(
         &mut self,
         cx: &mut Context,
@@ -502,7 +498,6 @@ impl Requests {
         self.failure_timers.get(chain).is_some_and(|timer| timer.has_failed_for(limit, now))
     }
 
-    /// When [`Self::timer`] wants to be called next.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
         let due = self.pending.values().map(|pending| {
             let retry = pending.forwarded.map(|sent| sent.retry_at);
@@ -578,7 +573,6 @@ impl Requests {
         self.health.entry(member).or_default().record_success(chain, step, took, cx.now);
     }
 
-    /// The member has failed a request.
     fn record_failure(&mut self, cx: &Context, member: MemberId, chain: ChainId, hrs: Hrs) {
         if member != cx.me {
             self.health.entry(member).or_default().record_failure(chain, hrs, cx.now);

@@ -21,10 +21,8 @@ use cosigner_core::participant::Work;
 use cosigner_core::participant::{Caller, PendingResponse, ReadyResponse};
 use cosigner_core::verified::{Verified, extension_is_signed};
 
-/// A computation to run.
 pub struct Task(Job);
 
-/// The result of a [`Task`].
 pub struct Computed(Done);
 
 enum Job {
@@ -51,7 +49,6 @@ pub(crate) struct Packages {
     pub(crate) rounds: Vec<(u32, Part, BTreeMap<MemberId, NonceCommitment>)>,
 }
 
-/// What a forwarded answer must match.
 pub(crate) struct Check {
     pub(crate) key: Arc<ChainKey>,
     pub(crate) fields: Fields,
@@ -81,7 +78,6 @@ impl Task {
     }
 
     /// Runs the computation. It takes milliseconds and needs no other state.
-    #[must_use]
     pub fn run(self) -> Computed {
         Computed(match self.0 {
             Job::Shares { work, me, known } => {

@@ -17,7 +17,6 @@ pub(crate) fn replicated(key: &ChainKey, settled: &Settled) -> Option<Verified> 
     Verified::check(key, &fields, &settled.signature)
 }
 
-/// The entry for the Raft log.
 pub(crate) fn settled(key: &ChainKey, verified: &Verified) -> Settled {
     Settled {
         chain: key.chain.clone(),
@@ -36,10 +35,7 @@ pub(crate) struct Made {
 
 impl Made {
     /// I5: verifies the signatures over the bytes that are built here.
-    ///
-    /// # Errors
-    /// [`KeyFault::BadSignature`] if a signature is missing or does not verify. None of them is
-    /// used then.
+    /// Fails with [`KeyFault::BadSignature`] if a signature is missing or does not verify. None of them is used then.
     pub(crate) fn check(
         key: &ChainKey,
         content: &Content,

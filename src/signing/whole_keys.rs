@@ -25,7 +25,6 @@ const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
 /// better.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
-/// Why a waiting request was dropped.
 const OVERTAKEN: &str = "a later request came first while the key was busy";
 
 /// The present use of each whole key, and what waits for it.
@@ -270,7 +269,6 @@ impl WholeKeys {
         cx.key_faults.insert(chain.clone(), (fault, since));
     }
 
-    /// When the next call becomes late.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
         let calls = self.0.values().filter_map(|queue| queue.in_use.as_ref());
         calls.filter(|call| !call.is_late).map(|call| call.since + KEY_TIMEOUT).min()

@@ -24,12 +24,10 @@ enum Change {
 }
 
 impl Batch {
-    /// A batch without changes.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Sets a key's value.
     pub fn put(self, namespace: &str, key: &[u8], value: &[u8]) -> Self {
         self.with(record::key(namespace, key).and_then(|stored_key| {
             let sealed = record::seal_value(namespace, &stored_key, value)?;

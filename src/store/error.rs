@@ -13,55 +13,20 @@ pub enum StoreError {
     /// namespace has another length than allowed.
     #[error("{0}")]
     Unfit(String),
-    /// Others than the owner may look into the directory.
     #[error("{} has mode {mode:04o}, allowed is at most 0700; run: chmod 700 {}", path.display(), path.display())]
-    LooseMode {
-        /// The directory.
-        path: PathBuf,
-        /// Its permission bits.
-        mode: u32,
-    },
-    /// Another process has it open.
+    LooseMode { path: PathBuf, mode: u32 },
     #[error("the store at {} is in use by another process; stop that one first", path.display())]
-    InUse {
-        /// The directory.
-        path: PathBuf,
-    },
-    /// The operating system refused.
+    InUse { path: PathBuf },
     #[error("could not {doing} {}: {source}", path.display())]
-    Io {
-        /// What was being done.
-        doing: &'static str,
-        /// To what.
-        path: PathBuf,
-        /// The system's answer.
-        source: Arc<io::Error>,
-    },
-    /// Nothing more fits on the disk.
+    Io { doing: &'static str, path: PathBuf, source: Arc<io::Error> },
     #[error(
         "the disk is full: the database could not {doing}; make room, and start again: nothing is lost"
     )]
-    Full {
-        /// What was being done.
-        doing: &'static str,
-    },
-    /// The operating system refused the database something.
+    Full { doing: &'static str },
     #[error("the database could not {doing}: {error}")]
-    Refused {
-        /// What was being done.
-        doing: &'static str,
-        /// The system's answer.
-        error: String,
-    },
-    /// The database engine refused.
+    Refused { doing: &'static str, error: String },
     #[error("the database could not {doing}: {error}")]
-    Engine {
-        /// What was being done.
-        doing: &'static str,
-        /// The engine's words.
-        error: String,
-    },
-    /// The writer thread is gone without having said why.
+    Engine { doing: &'static str, error: String },
     #[error("the thread that writes the store has died; restart the cosigner")]
     WriterDied,
 }

@@ -21,7 +21,6 @@ const CHECKSUM_BYTES: usize = 8;
 /// A range of stored keys. sled panics on some that are empty.
 pub(super) type StoredRange = Range<Vec<u8>>;
 
-/// The stored form of a key.
 pub(super) fn key(namespace: &str, key: &[u8]) -> Result<Vec<u8>, StoreError> {
     let mut stored = prefix(namespace)?;
     stored.extend_from_slice(key);
@@ -34,7 +33,6 @@ pub(super) fn key(namespace: &str, key: &[u8]) -> Result<Vec<u8>, StoreError> {
     Ok(stored)
 }
 
-/// The stored form of a range.
 pub(super) fn range<'k>(
     namespace: &str,
     keys: impl RangeBounds<&'k [u8]>,
@@ -53,7 +51,6 @@ pub(super) fn range<'k>(
     Ok(start..end)
 }
 
-/// The key without its namespace.
 pub(super) fn strip(namespace: &str, stored: &[u8]) -> Result<Vec<u8>, StoreError> {
     stored
         .strip_prefix(prefix(namespace)?.as_slice())
@@ -71,7 +68,6 @@ pub(super) fn split(stored: &[u8]) -> Result<(String, Vec<u8>), StoreError> {
     parts().ok_or_else(|| damaged(stored, "its key has no namespace"))
 }
 
-/// The stored form of a value.
 pub(super) fn seal_value(
     namespace: &str,
     stored_key: &[u8],

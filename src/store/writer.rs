@@ -18,14 +18,12 @@ pub(super) type Answer = Box<dyn FnOnce(Result<(), StoreError>) + Send>;
 #[derive(Clone, Default)]
 pub(super) struct Poison(Arc<OnceLock<StoreError>>);
 
-/// Queue and handle of the thread.
 pub(super) struct Writer {
     queue: Option<Sender<(Batch, Answer)>>,
     thread: Option<JoinHandle<()>>,
     pub(super) poison: Poison,
 }
 
-/// What the thread owns.
 struct Disk {
     db: Db,
     file: File,
@@ -35,7 +33,6 @@ struct Disk {
 }
 
 impl Poison {
-    /// The first error, if there was one.
     pub(super) fn check(&self) -> Result<(), StoreError> {
         self.0.get().map_or(Ok(()), |error| Err(error.clone()))
     }

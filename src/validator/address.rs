@@ -17,14 +17,12 @@ pub enum Address {
     Unix(PathBuf),
     /// `noise://peerid@ip:port`, encrypted. Each side checks the identity of the other.
     Noise {
-        /// The peer id that the validator must prove.
         peer: PeerId,
         /// An IP address, because CometBFT accepts no host name there.
         at: SocketAddr,
     },
 }
 
-/// Why an address was refused, and what to write instead.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("validator address {address:?}{problem}")]
 pub struct AddressError {
@@ -34,7 +32,6 @@ pub struct AddressError {
 
 impl Address {
     /// Whether this is the address of all interfaces. The system would dial its own machine.
-    #[must_use]
     pub fn is_every_interface(&self) -> bool {
         let is_every = |ip: IpAddr| ip.to_canonical().is_unspecified();
         match self {
@@ -45,7 +42,6 @@ impl Address {
     }
 
     /// Why this is probably not the address that was meant. It is dialled all the same.
-    #[must_use]
     pub fn doubt(&self) -> Option<&'static str> {
         let is_short = |host: &str| {
             let parts = host.split('.');
@@ -66,7 +62,6 @@ impl Address {
     }
 
     /// The same address with a relative socket path taken from `home`.
-    #[must_use]
     pub fn within(self, home: &Path) -> Self {
         match self {
             Self::Unix(path) => Self::Unix(home.join(path)),

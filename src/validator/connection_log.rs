@@ -51,7 +51,6 @@ impl ConnectionLog {
         }
     }
 
-    /// The counter of suppressed lines.
     pub(super) fn lines_left_out(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.lines_left_out)
     }
@@ -66,7 +65,6 @@ impl ConnectionLog {
         }
     }
 
-    /// The validator uses the connection.
     pub(super) fn connected(&mut self) {
         self.connected_at = Some(Instant::now());
         if !self.log_when_steady {
@@ -74,7 +72,6 @@ impl ConnectionLog {
         }
     }
 
-    /// A request was answered.
     pub(super) fn answered(&mut self) {
         if self.log_when_steady && self.connected_at.is_some_and(|at| at.elapsed() >= STEADY) {
             self.log_when_steady = false;
@@ -102,7 +99,6 @@ impl ConnectionLog {
         self.lines_left_out.fetch_add(1, Ordering::Relaxed);
     }
 
-    /// The connection failed or was lost.
     pub(super) fn lost(&mut self, loss: &Loss) {
         let reason = loss.to_string();
         let (chain, validator) = (&self.chain, &self.address);

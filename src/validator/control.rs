@@ -34,11 +34,8 @@ struct Row {
 /// One connection as `/status` shows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Connection {
-    /// The chain that it serves.
     pub chain: ChainId,
-    /// Where the validator listens.
     pub address: Address,
-    /// The state of the connection.
     pub state: ConnectionState,
     /// When this state began.
     pub since: UnixMillis,
@@ -50,20 +47,16 @@ pub struct Connection {
     pub lines_left_out: u64,
 }
 
-/// The state of a connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ConnectionState {
     /// No validator answers at the address.
     Dialling,
     /// In the validator's backlog, while the validator uses another signer.
     Waiting,
-    /// The validator uses this connection.
     Connected,
 }
 
 impl Control {
-    /// Creates a handle without connections.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -87,7 +80,6 @@ impl Control {
     }
 
     /// All connections, in the order of their start.
-    #[must_use]
     pub fn connections(&self) -> Vec<Connection> {
         let shown = |row: &Row| {
             let lines_left_out = row.lines_left_out.load(Ordering::Relaxed);
@@ -96,8 +88,6 @@ impl Control {
         self.table().rows.values().map(shown).collect()
     }
 
-    /// Whether any validator uses its connection.
-    #[must_use]
     pub fn any_connected(&self) -> bool {
         self.table().rows.values().any(|row| row.shown.state == ConnectionState::Connected)
     }
@@ -192,7 +182,6 @@ impl Drop for Entry {
 
 impl ConnectionState {
     /// The name in the status and the logs.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Dialling => "dialling",

@@ -21,16 +21,13 @@ const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(2);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Why no validator was reached.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum DialError {
     /// No answer: a firewall drops packets, the machine is off, or the backlog is full.
     #[error("no answer within {} ms", CONNECT_TIMEOUT.as_millis())]
     Timeout,
-    /// The name has no address.
     #[error("the host name {0} resolves to no address")]
     NoAddress(String),
-    /// The system's error.
     #[error(transparent)]
     Io(#[from] io::Error),
 }
@@ -39,7 +36,6 @@ pub(super) enum DialError {
 pub(super) enum Dialled {
     /// The handshake of SecretConnection.
     Tcp(TcpStream),
-    /// The noise handshake with this peer.
     Noise(TcpStream, PeerId),
     /// Privval messages.
     Unix(UnixStream),

@@ -20,16 +20,12 @@ pub(super) const WRITE: Duration = Duration::from_secs(5);
 /// Why a connection failed or was lost.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Loss {
-    /// No socket could be opened.
     #[error("{0}")]
     Dial(#[from] DialError),
-    /// The system's random generator failed.
     #[error("no random bytes for an identity: {0}")]
     Random(getrandom::Error),
-    /// The handshake of SecretConnection failed.
     #[error("{0}")]
     Handshake(#[from] SecretConnectionError),
-    /// The noise handshake failed.
     #[error("{0}")]
     Noise(#[from] NoiseError),
     /// The validator closed the connection as soon as it knew our identity.
@@ -38,34 +34,22 @@ pub(super) enum Loss {
          another signer. This one is {ours}; to use it, set in the validator's config.toml \
          priv_validator_laddr = \"noise://{ours}@{at}\""
     )]
-    Unwanted {
-        /// Our peer id.
-        ours: PeerId,
-        /// The validator's address.
-        at: SocketAddr,
-    },
-    /// A `noise://` address is configured, but this node has no noise identity.
+    Unwanted { ours: PeerId, at: SocketAddr },
     #[error("a noise:// address needs an identity: see `cosigner peer-id --help`")]
     NoIdentity,
-    /// The validator did not finish a handshake.
     #[error("the handshake took longer than {} s", .0.as_secs())]
     HandshakeTimeout(Duration),
-    /// The stream cannot be read any further.
     #[error("{0}")]
     Framing(#[from] FramingError),
-    /// The validator sent no valid privval message.
     #[error("{0}")]
     Malformed(RequestError),
-    /// The validator closed the connection between two messages.
     #[error("the validator closed the connection")]
     Closed,
     /// The validator sent nothing, not even a ping.
     #[error("the validator was silent for {} s", SILENCE.as_secs())]
     Silent,
-    /// A reply could not be sent.
     #[error("writing to the validator: {0}")]
     Write(io::Error),
-    /// The validator does not read.
     #[error("the validator did not read its reply within {} s", WRITE.as_secs())]
     WriteTimeout,
     /// [`super::Control::disconnect_validators`].

@@ -75,7 +75,6 @@ struct Link<S> {
 }
 
 impl<S: Sign> Link<S> {
-    /// One connection from dialling to its loss.
     async fn connection(&mut self) -> Loss {
         let dialled = tokio::select! {
             biased;

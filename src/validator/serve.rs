@@ -42,7 +42,6 @@ pub(super) struct Responder<S> {
     misfit: Option<Misfit>,
 }
 
-/// What contradicts the settings.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Misfit {
     /// The validator belongs to another chain.
@@ -264,7 +263,6 @@ pub(super) async fn first_request_if_wanted<R: AsyncRead + Unpin>(
     }
 }
 
-/// Reads requests of limited length.
 pub(super) fn requests<R: AsyncRead + Unpin>(reader: R) -> MessageReader<R> {
     MessageReader::new(reader, MAX_REQUEST_BYTES)
 }

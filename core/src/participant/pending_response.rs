@@ -65,7 +65,6 @@ impl Evidence {
     }
 
     /// The receipt that released a grant.
-    #[must_use]
     pub fn into_receipt(self) -> Option<Watermarked> {
         self.receipt
     }
@@ -77,8 +76,6 @@ impl PendingResponse {
     }
 
     /// I3: releases the answer only with a receipt for this chain and key at or above these fields.
-    ///
-    /// # Errors
     /// Returns itself if the receipt covers less.
     pub(super) fn release(
         self,
@@ -180,13 +177,11 @@ impl ReadyResponse {
     }
 
     /// Who asked.
-    #[must_use]
     pub const fn caller(&self) -> Caller {
         self.caller
     }
 
     /// The answer, and its evidence for the coordinator of this node.
-    #[must_use]
     pub fn into_parts(self) -> (Answer, Evidence) {
         (self.answer, self.evidence)
     }

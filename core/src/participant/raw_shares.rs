@@ -64,9 +64,7 @@ impl Participant {
     /// Checks a request for raw bytes. `waiting` is the number of requests that are already
     /// admitted. The nonces that the request names leave the pool whatever the answer is, and move
     /// into the work: they can sign neither a vote nor other bytes (I4).
-    ///
-    /// # Errors
-    /// The answer to send instead of shares.
+    /// The error is the answer to send instead of shares.
     pub fn admit_raw(
         &mut self,
         caller: Caller,

@@ -64,9 +64,7 @@ impl Work {
 
     /// Computes the shares. The result stays closed until their watermark is on disk (I3). `known`
     /// finds commitments that are already decoded.
-    ///
-    /// # Errors
-    /// The answer to send instead.
+    /// The error is the answer to send instead.
     pub fn pending_response(
         self,
         me: MemberId,

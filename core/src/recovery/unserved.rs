@@ -42,7 +42,6 @@ pub struct UnservedChains {
 
 impl UnservedChains {
     /// `members` is the number of members in the list.
-    #[must_use]
     pub fn new(files: Vec<UnconfiguredChain>, keys: Vec<UnservedKey>, members: usize) -> Self {
         let records = files.into_iter().map(|file| ((file.chain, file.key), file.record));
         let majority = u16::try_from(members).ok().and_then(|n| Threshold::majority(n).ok());
@@ -69,7 +68,6 @@ impl UnservedChains {
     }
 
     /// The record of a chain and key.
-    #[must_use]
     pub fn record(&self, chain: &ChainId, key: &KeyId) -> Option<&Record> {
         self.records.get(&(chain.clone(), *key))
     }

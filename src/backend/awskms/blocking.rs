@@ -18,7 +18,6 @@ const LOOKUP_THREADS: usize = 4;
 pub(super) struct Blocking(Option<Runtime>, Handle);
 
 impl Blocking {
-    /// Starts the thread.
     pub(super) fn new() -> Result<Self, KeyFault> {
         let runtime = Builder::new_multi_thread()
             .worker_threads(1)

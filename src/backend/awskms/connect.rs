@@ -84,7 +84,6 @@ impl Connection {
         Ok(Self { client, credentials_cache, arn, public_key, verifier, kind })
     }
 
-    /// The key's public half.
     pub(super) const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }

@@ -21,7 +21,6 @@ use tokio::time::{Instant, sleep_until, timeout};
 use crate::backend::KeyFault;
 use crate::backoff::{Backoff, Pauses};
 
-/// Timeout of a search for credentials.
 pub(super) const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Credentials are renewed this long before they expire, or at half of their remaining time.
@@ -39,11 +38,9 @@ const FORGET_AFTER: Duration = Duration::from_secs(600);
 /// Runs one search. It reads the environment and the files again.
 pub(super) type Load = Arc<dyn Fn() -> BoxFuture<'static, Result<Loaded, String>> + Send + Sync>;
 
-/// The result of a search.
 pub(super) struct Loaded {
     /// The region and the other settings for clients.
     pub(super) config: SdkConfig,
-    /// The credentials.
     pub(super) credentials: Credentials,
 }
 
@@ -54,7 +51,6 @@ enum State {
     Failed(String),
 }
 
-/// The credentials of one key.
 #[derive(Clone)]
 pub(super) struct CredentialsCache {
     state: watch::Receiver<(u64, State)>,
@@ -159,14 +155,12 @@ async fn keep(load: Load, found: watch::Sender<(u64, State)>, refused: Arc<Notif
     }
 }
 
-/// Runs one search, with a timeout.
 async fn search(load: &Load) -> Result<Loaded, String> {
     let late =
         |_| Err(format!("the search for them took more than {} s", SEARCH_TIMEOUT.as_secs()));
     timeout(SEARCH_TIMEOUT, load()).await.unwrap_or_else(late)
 }
 
-/// Publishes new credentials.
 fn publish(found: &watch::Sender<(u64, State)>, mut loaded: Loaded) {
     found.send_modify(|(number, state)| {
         let old = if let State::Found(old) = &*state { Some(old) } else { None };

@@ -19,7 +19,6 @@ const ONE_ENDPOINT: &str = "a mistake in the settings: AWS_USE_FIPS_ENDPOINT (or
      the profile) asks for an endpoint that AWS chooses, and `endpoint` (or AWS_ENDPOINT_URL) names one: take one \
      of them out. A FIPS endpoint can be named, too";
 
-/// Converts the error of a failed call.
 pub(super) fn of<E>(
     error: &SdkError<E>,
     call: &str,
@@ -55,7 +54,6 @@ where
     }
 }
 
-/// Converts an error answer of KMS.
 fn answered(call: &str, status: u16, code: Option<&str>, message: &str) -> KeyFault {
     let (fault, advice) = classify(status, code.unwrap_or_default());
     let code = code.unwrap_or("no error code");
@@ -130,7 +128,6 @@ fn classify(status: u16, code: &str) -> (fn(String) -> KeyFault, &'static str) {
 
 const THROTTLED: &str = "this account's requests to KMS are above its quota: look what else uses it, or ask AWS for more";
 
-/// Joins the messages of an error and its causes.
 pub(super) fn causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();

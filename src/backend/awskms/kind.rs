@@ -17,7 +17,6 @@ const SECP256K1: &[u8] = &[
     0x81, 0x04, 0x00, 0x0a, 0x03, 0x42, 0x00,
 ];
 
-/// A kind of key.
 pub(super) struct Kind {
     pub(super) algorithm: Algorithm,
     pub(super) spec: KeySpec,
@@ -28,8 +27,7 @@ pub(super) struct Kind {
 }
 
 impl Kind {
-    /// # Errors
-    /// [`KeyFault::Unfit`] for an algorithm that is not supported with KMS.
+    /// Fails for an algorithm that is not supported with KMS.
     pub(super) fn of(algorithm: Algorithm) -> Result<Self, KeyFault> {
         match algorithm {
             Algorithm::Ed25519 => Ok(Self {

@@ -20,10 +20,7 @@ const MAX_BYTES: u64 = 65_536;
 struct Running(Child);
 
 /// Runs a command in a shell, as AWS tools do, and reads credentials from its output.
-///
-/// # Errors
-/// A description that continues the name of the process. It never contains the output, which may be
-/// secret.
+/// Fails with a description that continues the name of the process. It never contains the output, which may be secret.
 pub(super) async fn credentials(command: &str) -> Result<Credentials, String> {
     let (status, output) =
         run(command).await.map_err(|error| format!("cannot be run by sh: {error}"))?;

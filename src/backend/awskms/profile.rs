@@ -69,9 +69,7 @@ fn has(profile: &Profile, field: &str) -> bool {
 
 impl ProfileChain<'_> {
     /// Returns the credentials of the selected profile.
-    ///
-    /// # Errors
-    /// A description of what is wrong and what to do.
+    /// Fails with a description of what is wrong and what to do.
     pub(super) async fn credentials(&self, config: &SdkConfig) -> Result<Credentials, String> {
         let name = self.source.name();
         let process = self.source.get("credential_process");
@@ -92,7 +90,6 @@ impl ProfileChain<'_> {
     }
 }
 
-/// Assumes the role of a profile.
 async fn assume(
     profile: &Profile,
     credentials: Credentials,

@@ -20,9 +20,7 @@ const ED25519_BYTES: usize = 64;
 /// A validator's Ed25519 key, which can be split: the RFC 8032 seed, wiped when dropped, and its
 /// public key.
 pub struct KeyFile {
-    /// The seed.
     pub seed: Zeroizing<[u8; 32]>,
-    /// The public key.
     pub public_key: PublicKey,
 }
 
@@ -44,9 +42,7 @@ struct Typed<'f> {
 
 impl KeyFile {
     /// Parses a key file whose key can be split.
-    ///
-    /// # Errors
-    /// What is wrong with the file. It never contains a secret.
+    /// The error says what is wrong with the file. It never contains a secret.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let text = text_of(text).map_err(|why| why.to_string())?;
         let (secret, public_key) = parse(text, None)?;

@@ -15,7 +15,6 @@ use crate::types::{PublicKey, base64_bytes};
 
 /// A private key in memory. It is wiped when dropped (ed25519-dalek, feature `zeroize`).
 pub(super) enum Ed25519Secret {
-    /// A key with its seed.
     Seed(SigningKey),
     /// An expanded key, whose seed is unknown.
     Expanded(ExpandedSecretKey, VerifyingKey),
@@ -102,7 +101,6 @@ impl Ed25519Secret {
         Ok(None)
     }
 
-    /// The seed, if it is known.
     pub(super) fn seed(&self) -> Option<Zeroizing<[u8; 32]>> {
         match self {
             Self::Seed(key) => Some(Zeroizing::new(key.to_bytes())),

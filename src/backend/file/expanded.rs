@@ -19,7 +19,6 @@ pub struct ExpandedKey {
 
 impl ExpandedKey {
     /// `prefix` is what nonces are derived from: 32 bytes, secret and random.
-    #[must_use]
     pub fn new(scalar: &[u8; 32], prefix: &[u8; 32]) -> Self {
         let clamped = clamped(scalar);
         let is_for_tmkms = clamped.is_some();

@@ -8,7 +8,6 @@ use super::ml_dsa::MlDsaSecret;
 use crate::backend::{KeyFault, ToSign};
 use crate::types::{Algorithm, PublicKey, Signature};
 
-/// A private key.
 pub(super) enum Secret {
     /// Signs with RFC 8032.
     Ed25519(Ed25519Secret),

@@ -41,7 +41,6 @@ pub(super) struct Held {
     key: Key,
 }
 
-/// A key that was compared with the expected one.
 struct Key {
     handle: ObjectHandle,
     algorithm: Algorithm,

@@ -22,7 +22,6 @@ struct KeyAttributes {
     point: Option<Vec<u8>>,
 }
 
-/// Finds a token. Returns its slot and its serial number.
 pub(super) fn token(context: &Pkcs11, token: &Token) -> Result<(Slot, String), KeyFault> {
     let label = match token {
         Token::Slot(number) => {
@@ -57,7 +56,6 @@ pub(super) fn token(context: &Pkcs11, token: &Token) -> Result<(Slot, String), K
     }))
 }
 
-/// Finds the private key and its public key.
 pub(super) fn key(
     session: &Session,
     source: &Pkcs11Source,

@@ -25,7 +25,6 @@ const RESET_INTERVAL: Duration = Duration::from_secs(60);
 #[derive(Clone, Default)]
 pub(in crate::backend) struct Modules(BTreeMap<PathBuf, Arc<Module>>);
 
-/// A module.
 pub(in crate::backend) struct Module {
     path: PathBuf,
     library: RwLock<Library>,
@@ -75,9 +74,7 @@ impl Module {
 
     /// Runs `attempt`. If the token or key is not found, restarts the module and tries once more,
     /// unless that would disturb other keys.
-    ///
-    /// # Errors
-    /// [`KeyFault`] of the last attempt.
+    /// Fails with [`KeyFault`] of the last attempt.
     pub(super) fn attempt<T>(
         &self,
         attempt: impl Fn(&Pkcs11) -> Result<T, KeyFault>,

@@ -17,7 +17,6 @@ use super::module::Module;
 use crate::backend::{KeyFault, Pin, secret_file};
 use crate::types::text_of;
 
-/// Longest file with a PIN, in bytes.
 const MAX_BYTES: usize = 4096;
 
 /// What is known about a PIN before it is tried.
@@ -31,9 +30,7 @@ struct PinState {
 }
 
 /// Logs in to a token, unless this process is already logged in to it.
-///
-/// # Errors
-/// [`KeyFault::Pin`] with what is wrong and what to do.
+/// [`KeyFault::Pin`] says what is wrong and what to do.
 pub(super) fn login(
     context: &Pkcs11,
     module: &Module,
@@ -95,7 +92,6 @@ impl PinState {
     }
 }
 
-/// Reads the PIN from its source.
 fn read(pin: &Pin) -> Result<Zeroizing<String>, KeyFault> {
     let text = match pin {
         Pin::Inline(text) => text.clone(),

@@ -30,7 +30,6 @@ pub(in crate::cli) struct TakenHome {
 /// One more chain, as one home gets it.
 pub(in crate::cli) struct Addition<'a> {
     pub(in crate::cli) chain: &'a ChainId,
-    /// The member list with its key.
     pub(in crate::cli) list: &'a Cluster,
     pub(in crate::cli) list_text: &'a str,
     /// What `cosigner.toml` is to say, as tables.
@@ -120,7 +119,6 @@ impl TakenHome {
         paths.iter().map(take).collect()
     }
 
-    /// Where it is.
     pub(in crate::cli) fn root(&self) -> &Path {
         self.home.root()
     }
@@ -138,7 +136,6 @@ impl TakenHome {
         ))
     }
 
-    /// Whether `cosigner.toml` has the chain.
     pub(in crate::cli) fn serves(&self, chain: &ChainId) -> bool {
         self.taken.settings.chains.iter().any(|known| known.id == *chain)
     }
@@ -307,7 +304,6 @@ impl Change<'_> {
         crate::fs::replace(&path, text.as_bytes()).map_err(Failure::could_not("write", &path))
     }
 
-    /// The home in a report.
     pub(super) fn line(&self) -> String {
         let Self { home, watermark, share, list, settings, .. } = self;
         let had = match (watermark, share, list, settings) {

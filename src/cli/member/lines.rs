@@ -11,7 +11,6 @@ const PIN: &str = "sha256:";
 /// Of a certificate's hash.
 const HEX_DIGITS: usize = 64;
 
-/// Where a member is, and its certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MemberLine {
     pub(super) address: HostPort,

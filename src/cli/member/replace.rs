@@ -81,7 +81,6 @@ pub(super) fn list_of_another(home: &Home) -> Result<Cluster, Failure> {
     Ok(home.cluster()?)
 }
 
-/// Where a member of the list listens.
 pub(super) fn place_of(cluster: &Cluster, member: MemberId) -> Result<Cosigner, Failure> {
     let addresses = cluster.members().values().map(|member| member.address.parse::<HostPort>());
     let addresses: Vec<HostPort> = addresses.collect::<Result<_, _>>().map_err(Failure::usage)?;

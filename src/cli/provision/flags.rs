@@ -118,7 +118,6 @@ impl NewKey<'_> {
         }
     }
 
-    /// A whole key as the member list has it.
     pub(in crate::cli) fn listed(&self) -> ClusterKey {
         ClusterKey {
             chain: self.args.chain_id.clone(),

@@ -22,7 +22,6 @@ pub(in crate::cli) struct Cosigner {
 }
 
 impl Cosigner {
-    /// As the member list has it.
     pub(in crate::cli) fn listed(&self, certificate: CertificatePin) -> Member {
         Member { id: self.id, address: self.address.to_string(), certificate }
     }
@@ -77,7 +76,6 @@ pub(in crate::cli) const fn ops_listen_alone() -> SocketAddr {
     SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), OPS_PORT)
 }
 
-/// The home of a member, inside `parent`.
 pub(in crate::cli) fn home_of(parent: &Path, id: MemberId) -> PathBuf {
     parent.join(format!("cosigner-{id}"))
 }

@@ -12,7 +12,6 @@ use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::validator::Address;
 
-/// Chain, key and watermark.
 pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String {
     let (chain, public_key) = (&key.args.chain_id, &key.public_key);
     let algorithm = match public_key.algorithm() {
@@ -83,7 +82,6 @@ pub(in crate::cli) fn cluster_heading(
     heading + &member_lines(new.out, list)
 }
 
-/// Each member with its new home.
 pub(in crate::cli) fn member_lines(out: &Path, list: &Cluster) -> String {
     let line = |member: &Member| {
         let home = home_of(out, member.id);
@@ -99,7 +97,6 @@ pub(in crate::cli) fn is_trial(new: &NewCluster<'_>) -> bool {
     new.key.record.mark().is_none() && are_here(&new.cosigners)
 }
 
-/// Whether all cosigners are on this machine.
 pub(in crate::cli) fn are_here(cosigners: &[Cosigner]) -> bool {
     cosigners.iter().all(|cosigner| cosigner.address.loopback().is_some())
 }
@@ -129,7 +126,6 @@ pub(in crate::cli) fn trial_steps(
     )
 }
 
-/// The command that starts each home.
 pub(in crate::cli) fn start_lines(out: &Path, cosigners: &[Cosigner]) -> String {
     let line =
         |it: &Cosigner| format!("    cosigner start --home {}\n", home_of(out, it.id).display());

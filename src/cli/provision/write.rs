@@ -24,7 +24,6 @@ use crate::watermark::{Record, WatermarkFile};
 
 /// A cluster to be made, a home for each member.
 pub(in crate::cli) struct NewCluster<'a> {
-    /// Where the homes go.
     pub(in crate::cli) out: &'a Path,
     pub(in crate::cli) cosigners: Vec<Cosigner>,
     pub(in crate::cli) key: NewKey<'a>,
@@ -129,7 +128,6 @@ fn settings_of(cosigner: &Cosigner, chain: Option<NewChain>) -> NewHome {
     NewHome { node, ops_listen: cosigner.ops_listen, chain }
 }
 
-/// Writes all that makes a directory the home of this member.
 fn write_member(
     home: &Home,
     cosigner: &Cosigner,

@@ -45,7 +45,6 @@ const PROTOBUF: [u8; 2] = [0x0a, 32];
 /// Amino's name of the type, and the length; in shards that were made earlier.
 const AMINO: [u8; 5] = [0x16, 0x24, 0xde, 0x64, 32];
 
-/// What `share import --from horcrux` is told.
 pub(super) struct Import<'a> {
     pub(super) file: &'a Path,
     pub(super) chain: &'a ChainId,
@@ -55,7 +54,6 @@ pub(super) struct Import<'a> {
 }
 
 impl Import<'_> {
-    /// Gives the shard to the node that runs in this home.
     pub(super) fn run(&self, home: &Home) -> Result<(), Failure> {
         let (member, public_key, share) = read(self.file)?;
         let last_signed = self.last_signed(&public_key)?;

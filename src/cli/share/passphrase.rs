@@ -11,7 +11,6 @@ use crate::cli::Failure;
 use crate::keystore::check_passphrase;
 use crate::types::text_of;
 
-/// Longest passphrase, in bytes.
 const LONGEST: usize = 1024;
 
 /// Where the passphrase is.

@@ -3,9 +3,6 @@
 use crate::config::{HostPort, ValueError};
 
 /// Refuses everything but `https://`, and `http://` to this machine.
-///
-/// # Errors
-/// [`ValueError`].
 pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
     let (encrypted, rest) = match url.split_once("://") {
         Some(("https", rest)) => (true, rest),

@@ -14,7 +14,6 @@ use crate::types::Algorithm;
 pub(in crate::config) enum ShowPin {
     /// All of it: the file is for its owner alone.
     InFull,
-    /// That there is one.
     Hidden,
 }
 
@@ -67,8 +66,6 @@ fn pkcs11(token: &Pkcs11Source, show: ShowPin, put: &mut impl FnMut(&str, String
     }
 }
 
-/// The same key with its paths changed.
-#[must_use]
 pub fn with_paths(source: &Source, change: impl Fn(&Path) -> PathBuf) -> Source {
     let mut source = source.clone();
     match &mut source {

@@ -17,19 +17,15 @@ use crate::privval::{Dialect, RawBytes, Version};
 use crate::types::{ChainId, HostPort, PublicKey};
 use crate::watermark::JumpLimit;
 
-/// `[[chain]]`.
 #[derive(Clone, Debug)]
 pub struct ChainSettings {
-    /// The chain.
     pub id: ChainId,
-    /// Where its key is.
     pub key: KeySource,
     /// Its public key, where the file pins that of a whole key: another one is never used, and a node
     /// alone starts while this one cannot be reached.
     pub public_key: Option<PublicKey>,
     /// How long requests may fail before the validator is told.
     pub give_up_after: GiveUp,
-    /// How its validators speak.
     pub dialect: Dialect,
     /// How far a height may be ahead of the last.
     pub height_jump: JumpLimit,
@@ -41,7 +37,6 @@ pub struct ChainSettings {
 
 impl ChainSettings {
     /// The settings that the members of a cluster are expected to have alike, as the file would have them.
-    #[must_use]
     pub fn alike_on_all(&self) -> BTreeMap<String, String> {
         let JumpLimit { most, per_second } = self.height_jump;
         let all = [
@@ -56,7 +51,6 @@ impl ChainSettings {
     }
 }
 
-/// `rpc`.
 struct Rpc(HostPort);
 
 impl FromStr for Rpc {
@@ -101,8 +95,6 @@ pub(super) struct Place<'p> {
 }
 
 impl Bech32Prefix {
-    /// The prefix.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -16,15 +16,11 @@ use crate::config::read::{Parsed, PublicKeyText, public_key};
 use crate::service::{Callers, CallersError};
 use crate::types::{Algorithm, PublicKey};
 
-/// Where the service listens when nothing is said.
 const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 2224);
-/// Longest id of a key, in bytes.
 const MAX_ID_BYTES: usize = 128;
 
-/// `[service]`.
 #[derive(Clone, Debug)]
 pub struct ServiceSettings {
-    /// What it binds.
     pub listen: SocketAddr,
     /// Its certificate and private key, absolute; `None` on loopback without TLS.
     pub tls: Option<TlsFiles>,
@@ -32,25 +28,18 @@ pub struct ServiceSettings {
     pub keys: Vec<ServiceKeySettings>,
 }
 
-/// `tls_cert` and `tls_key`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsFiles {
-    /// The certificate in PEM.
     pub certificate: PathBuf,
-    /// Its private key in PEM.
     pub key: PathBuf,
 }
 
-/// `[[service.key]]`.
 #[derive(Clone, Debug)]
 pub struct ServiceKeySettings {
-    /// Its name on the wire.
     pub id: String,
-    /// Where it is.
     pub source: Source,
     /// Its public key, where the file pins it.
     pub public_key: Option<PublicKey>,
-    /// Who may use it.
     pub callers: Callers,
 }
 

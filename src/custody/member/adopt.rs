@@ -18,9 +18,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// Takes this member's shard. If it is the last one, all members get shares of the key, and its watermark
     /// begins above what any of them knows to be signed. A run that was begun before and not finished is
     /// finished.
-    ///
-    /// # Errors
-    /// [`CustodyError`] says which shards do not fit, or which members refuse.
+    /// The error says which shards do not fit, or which members refuse.
     pub async fn adopt(&self, shard: Shard, say: Say<'_>) -> Result<Adoption, CustodyError> {
         let (chain, kept) = shard.open(self.me)?;
         let public_key = kept.public.public_key.clone();

@@ -28,9 +28,7 @@ pub(super) struct Members {
 impl<P: Peers, V: Vault> Member<P, V> {
     /// All members make a new key together, which no machine ever holds. A run that was begun before and
     /// not finished is finished.
-    ///
-    /// # Errors
-    /// [`CustodyError`] names the members that are missing or refuse.
+    /// The error names the members that are missing or refuse.
     pub async fn new_key(
         &self,
         chain: &ChainId,
@@ -63,9 +61,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     ///
     /// Each member agrees to another threshold, or to members without a share, only after this was called on it with the same
     /// wish.
-    ///
-    /// # Errors
-    /// [`CustodyError`] names the members that are missing or refuse.
+    /// The error names the members that are missing or refuse.
     pub async fn renew(
         &self,
         chain: &ChainId,

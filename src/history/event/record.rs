@@ -11,7 +11,6 @@ use crate::types::{Hrs, UnixMillis, printable};
 pub struct Now {
     /// The monotonic clock.
     pub instant: Instant,
-    /// The wall clock.
     pub wall: UnixMillis,
 }
 
@@ -34,7 +33,6 @@ impl Event {
     }
 
     /// The answer to a validator of this node, given at `answered`.
-    #[must_use]
     pub fn of_reply(reply: &Conclusion, answered: Instant, now: Now) -> Self {
         let trace = &reply.trace;
         let (outcome, reason, why) = match &reply.verdict {
@@ -56,7 +54,6 @@ impl Event {
     }
 
     /// A request that this member has coordinated.
-    #[must_use]
     pub fn of_coordination(trace: &RequestTrace, now: Now) -> Self {
         let since = |from: Instant, to: Instant| micros(to.saturating_duration_since(from));
         let answers = trace.answers.iter().map(|answer| MemberAnswer {
@@ -74,7 +71,6 @@ impl Event {
     }
 
     /// A write of the watermark that has just ended.
-    #[must_use]
     pub fn of_write(hrs: Hrs, took: Duration, now: Now) -> Self {
         let began = now.time_of(now.instant.checked_sub(took).unwrap_or(now.instant));
         Self::new(hrs, began, What::Written(Written { took_us: micros(took) }))

@@ -13,54 +13,27 @@ use crate::store::StoreError;
 use crate::types::{ChainId, MemberId};
 use crate::watermark::{BootRecordError, Fault, FileError};
 
-/// Why a home was not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
-    /// The files that people write.
     #[error(transparent)]
     Config(#[from] ConfigError),
-    /// Modes, lock, missing directories.
     #[error(transparent)]
     Home(#[from] HomeError),
-    /// Who we are for `noise://` validators.
     #[error(transparent)]
     NoiseIdentity(#[from] NoiseIdentityError),
-    /// Shares and identity.
     #[error(transparent)]
     Keystore(#[from] KeystoreError),
-    /// The file with the secret of `keys/`.
     #[error("[node] keys_secret: {0}")]
     KeysSecret(#[from] SecretFileError),
-    /// The keys are another member's.
     #[error(
         "cosigner.toml has [node] id = {configured}, but {path} holds the keys of member {keys}; each home has its own \
          keys/ and its own id: put back those of this home", path = path.display()
     )]
-    WrongMember {
-        /// The keys' directory.
-        path: PathBuf,
-        /// Member of the settings.
-        configured: MemberId,
-        /// Member of the keys.
-        keys: MemberId,
-    },
-    /// A whole key.
+    WrongMember { path: PathBuf, configured: MemberId, keys: MemberId },
     #[error("chain {chain}: {source}")]
-    Key {
-        /// The chain.
-        chain: ChainId,
-        /// Why.
-        source: Box<OpenError>,
-    },
-    /// A key of the gRPC service.
+    Key { chain: ChainId, source: Box<OpenError> },
     #[error("service key {id:?}: {source}")]
-    ServiceKey {
-        /// The key.
-        id: String,
-        /// Why.
-        source: Box<OpenError>,
-    },
-    /// The certificate of the gRPC service.
+    ServiceKey { id: String, source: Box<OpenError> },
     #[error("[service] TLS: {0}")]
     ServiceIdentity(#[from] service::IdentityError),
     /// A share where the settings and the member list say that the key is whole.
@@ -68,41 +41,16 @@ pub enum LoadError {
         "{path} holds a share of the key of chain {chain}, but cosigner.toml and cluster.toml have the key as whole; \
          put cluster.toml back as `split-key` wrote it, and set key = {{ backend = \"threshold\" }}", path = path.display()
     )]
-    IsSplit {
-        /// The keys' directory.
-        path: PathBuf,
-        /// The chain.
-        chain: ChainId,
-    },
+    IsSplit { path: PathBuf, chain: ChainId },
     /// A watermark that is missing or damaged (I2).
     #[error("chain {chain}: {source}{}", watermark_remedy(home, chain, &source.fault))]
-    Watermark {
-        /// The chain.
-        chain: ChainId,
-        /// The home.
-        home: PathBuf,
-        /// Why, and what to do.
-        source: Box<FileError>,
-    },
-    /// The state's database.
+    Watermark { chain: ChainId, home: PathBuf, source: Box<FileError> },
     #[error("{path}: {source}{}", if is_lost(source) { LOST_STATE } else { "" }, path = path.display())]
-    State {
-        /// The state's database.
-        path: PathBuf,
-        /// Why.
-        source: StoreError,
-    },
-    /// The boot record of an earlier start.
+    State { path: PathBuf, source: StoreError },
     #[error(transparent)]
     BootRecord(#[from] BootRecordError),
-    /// The state's owner and incarnation.
     #[error("{path}: {source}{}", if source.is_lost_state() { LOST_STATE } else { "" }, path = path.display())]
-    Incarnation {
-        /// The state's database.
-        path: PathBuf,
-        /// Why.
-        source: IncarnationError,
-    },
+    Incarnation { path: PathBuf, source: IncarnationError },
     /// Anything else that is refused for safety.
     #[error("{0}")]
     Refused(String),

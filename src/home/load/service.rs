@@ -21,23 +21,18 @@ use crate::watermark::{self, Fault, FileError, Stored};
 /// All keys together get this long to be opened; what is not there then is opened later.
 const OPENING: Duration = Duration::from_secs(3);
 
-/// `[service]` of an opened home.
 pub struct LoadedService {
-    /// What it binds.
     pub listen: SocketAddr,
     /// Its certificate; `None` on loopback without TLS.
     pub identity: Option<Identity>,
-    /// Its keys.
     pub keys: Vec<LoadedServiceKey>,
 }
 
-/// One key of the service.
 pub struct LoadedServiceKey {
     /// What is known of it from outside.
     pub facts: KeyFacts,
     /// The key, if it could be reached, and how to try again.
     pub opened: Opened,
-    /// Why it could not.
     pub fault: Option<KeyFault>,
 }
 

@@ -20,7 +20,6 @@ use crate::privval::proto::public_key::Sum as PublicKeySum;
 /// What a node takes from a signed reply; it ignores the rest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Signed {
-    /// The signature.
     pub signature: Vec<u8>,
     /// The timestamp in the reply. A node takes it for votes and ignores it for proposals.
     pub timestamp: Option<proto::Timestamp>,
@@ -30,12 +29,10 @@ pub struct Signed {
     pub non_rp_signature: Vec<u8>,
 }
 
-/// Why a reply would hurt the validator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct WrongSignature(String);
 
-/// This machine's time.
 pub fn now() -> Timestamp {
     let elapsed = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let seconds = i64::try_from(elapsed.as_secs()).unwrap_or(0);
@@ -118,7 +115,6 @@ fn block_id(block_id: Option<&BlockId>) -> proto::BlockId {
     proto::BlockId { hash: bytes(id.hash), part_set_header }
 }
 
-/// The key in a reply.
 pub fn public_key(reply: Option<Sum>) -> Result<PublicKey, Fault> {
     let Some(Sum::PubKeyResponse(response)) = reply else {
         return Err(Fault::Unexpected(format!("{reply:?}")));

@@ -10,10 +10,8 @@ use tokio::time::Instant;
 use super::content::{self, WrongSignature};
 use super::{Fault, Node, Outcome};
 
-/// What to run.
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The first height.
     pub height: i64,
     /// How many heights; `None`: without end.
     pub blocks: Option<u64>,
@@ -27,10 +25,8 @@ pub struct Plan {
     pub patience: Duration,
 }
 
-/// One finished height.
 #[derive(Clone, Debug)]
 pub struct Block {
-    /// The height.
     pub height: i64,
     /// The round that all three signatures are from.
     pub round: i32,
@@ -44,10 +40,8 @@ pub struct Block {
     pub signer: String,
 }
 
-/// What came of it all.
 #[derive(Clone, Debug, Default)]
 pub struct Summary {
-    /// Heights.
     pub blocks: u64,
     /// Verified signatures, those of extensions included.
     pub signatures: u64,
@@ -55,19 +49,16 @@ pub struct Summary {
     pub retries: u64,
     /// Error replies.
     pub refused: u64,
-    /// Connections accepted.
     pub connections: u32,
     /// Each request's time, unsorted.
     pub took: Vec<Duration>,
 }
 
-/// Why the chain stopped.
 #[derive(Debug, thiserror::Error)]
 pub enum Stopped {
     /// The worst that a signer can do.
     #[error(transparent)]
     Wrong(#[from] WrongSignature),
-    /// The signer shows another key.
     #[error("the signer's key is {found:?}, not {expected:?}")]
     Key {
         /// As configured, or as shown before.
@@ -75,16 +66,8 @@ pub enum Stopped {
         /// As shown now.
         found: PublicKey,
     },
-    /// No signature in time.
     #[error("no block at height {height} within {} s; last: {reason}", patience.as_secs())]
-    Stalled {
-        /// Where.
-        height: i64,
-        /// How long it took.
-        patience: Duration,
-        /// The last failure.
-        reason: String,
-    },
+    Stalled { height: i64, patience: Duration, reason: String },
 }
 
 /// Runs the plan; `each` sees every finished height.
@@ -149,7 +132,6 @@ enum Interrupted {
     Unanswered(String),
 }
 
-/// The four requests of a round.
 async fn one_round(
     node: &mut Node,
     plan: &Plan,

@@ -21,12 +21,9 @@ use super::{Fault, READ_WRITE};
 /// Longest reply that CometBFT up to v0.39, v1 and v2 accept, in bytes.
 const MAX_REPLY_BYTES: usize = 10 * 1024;
 
-/// What comes from a signer.
 type Reader = Box<dyn AsyncRead + Send + Unpin>;
-/// What goes to a signer.
 type Writer = Box<dyn AsyncWrite + Send + Unpin>;
 
-/// A listening socket.
 #[derive(Debug)]
 pub(super) enum Bound {
     /// With noise for one signer on what it accepts, else with SecretConnection.
@@ -132,7 +129,6 @@ impl Bound {
 }
 
 impl Wire {
-    /// One request and its reply.
     pub async fn exchange(&mut self, request: Sum) -> Result<Option<Sum>, Fault> {
         let request = proto::Message { sum: Some(request) };
         self.send_raw(&request.encode_length_delimited_to_vec()).await?;
@@ -152,7 +148,6 @@ impl Wire {
         received.map_err(|_| Fault::Timeout)??.ok_or(Fault::EndOfStream)
     }
 
-    /// Ends our direction of the stream.
     pub async fn end(&mut self) -> io::Result<()> {
         self.writer.shutdown().await
     }

@@ -20,24 +20,19 @@ pub(super) const ANSWERING: Duration = Duration::from_secs(10);
 /// How long a command waits for the reply: longer than the node may take.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A request to the running node.
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ControlRequest {
-    /// Transfer leadership to another member.
     LeaderTransfer {
         /// The new leader; any other member if absent.
         to: Option<u16>,
     },
-    /// Accept other certificates of a member.
     Certificate(CertificateChange),
     /// Add members to the list of this one, or remove them.
     Members(MemberChange),
     /// Make a key with all members. Replies follow until it is there.
     NewKey {
-        /// The chain.
         chain: ChainId,
-        /// How many of them sign.
         threshold: u16,
     },
     /// Take this member's shard of a key that another program has split. If it is the last one, replies follow until
@@ -63,15 +58,11 @@ pub enum ControlRequest {
     },
 }
 
-/// The node's reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]
 pub enum ControlReply {
-    /// The transfer is done.
     Leads {
-        /// The new leader.
         member: u16,
-        /// Raft's term.
         term: u64,
     },
     /// The certificates, or the members, are as the request wants them.
@@ -82,7 +73,6 @@ pub enum ControlReply {
     },
     /// A step of making shares is done. More replies follow.
     Step {
-        /// What was done.
         what: String,
     },
     /// The shares of a key are made and in force. More replies may follow.
@@ -91,55 +81,41 @@ pub enum ControlReply {
     Finished,
     /// The node stops. Another reply follows when it has finished.
     Draining {
-        /// The leader, if this node knows one.
         leader: Option<u16>,
         /// Connections that validators use; they are closed.
         validators: usize,
     },
     /// The node has finished what it had begun, and its process ends.
     Drained,
-    /// Only the leader can do this, and this node is not the leader.
     NotLeader {
-        /// This node.
         me: u16,
-        /// The leader, if this node knows it.
         leader: Option<LeaderAt>,
     },
     /// The request is invalid for every node.
     Unfit {
-        /// Why.
         why: String,
     },
     /// The request failed; a later one may succeed.
     Failed {
-        /// Why.
         why: String,
     },
 }
 
-/// A key whose shares were made.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct MadeShares {
-    /// The chain.
     pub chain: String,
     /// The validator's public key, in base64.
     pub public_key: String,
-    /// How many members sign.
     pub threshold: u16,
-    /// Of how many.
     pub members: u16,
-    /// Counts up with each renewal.
     pub generation: u32,
 }
 
-/// The leader and its address.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LeaderAt {
-    /// The leader.
     pub member: u16,
-    /// Where the other members reach it.
     pub address: String,
 }
 
@@ -151,9 +127,7 @@ pub struct NodeCall {
 
 impl NodeCall {
     /// Sends the request.
-    ///
-    /// # Errors
-    /// If no node runs there, or this user may not open its socket.
+    /// Fails if no node runs there, or this user may not open its socket.
     pub fn begin(home: &Home, request: &ControlRequest) -> io::Result<Self> {
         let mut stream = UnixStream::connect(Near::to(&home.control_socket())?.path())?;
         stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
@@ -162,9 +136,7 @@ impl NodeCall {
     }
 
     /// Waits for the next reply; `None` if the node has closed the connection.
-    ///
-    /// # Errors
-    /// If nothing comes within `limit`, or it is not a reply.
+    /// Fails if nothing comes within `limit`, or it is not a reply.
     pub fn next(&mut self, limit: Duration) -> io::Result<Option<ControlReply>> {
         self.replies.get_ref().set_read_timeout(Some(limit))?;
         let mut line = String::new();
@@ -174,9 +146,7 @@ impl NodeCall {
 }
 
 /// Sends a request to the node that runs in a home, and waits for the reply.
-///
-/// # Errors
-/// If no node runs there, this user may not open its socket, or it does not answer.
+/// Fails if no node runs there, this user may not open its socket, or it does not answer.
 pub fn ask_node(home: &Home, request: &ControlRequest) -> io::Result<ControlReply> {
     let reply = NodeCall::begin(home, request)?.next(REPLY_TIMEOUT)?;
     reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())

@@ -37,7 +37,6 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
 }
 
 /// What the side says that refuses, and what to do. `peer` at `address` was called by `me`.
-#[must_use]
 pub fn refusal_status(
     me: MemberId,
     peer: MemberId,

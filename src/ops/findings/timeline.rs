@@ -15,7 +15,6 @@ const AGAIN: u64 = 60;
 /// What makes a finding the same one, though its text changes: word, chain and member.
 type About = (String, Option<String>, Option<u16>);
 
-/// The findings over time.
 #[derive(Clone, Debug, Default)]
 pub struct Timeline {
     open: BTreeMap<About, Open>,
@@ -41,7 +40,6 @@ struct Missed {
 }
 
 impl Open {
-    /// Whether a line is to be written now.
     fn is_due(&mut self, now: u64, is_urgent: bool) -> bool {
         let is_due = match self.logged {
             None => now.abs_diff(self.since) >= FIRST_LINE,

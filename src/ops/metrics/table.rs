@@ -18,7 +18,6 @@ use crate::types::ChainId;
 
 const CHAIN: Labels = &["chain_id"];
 
-/// The roles of `/status`.
 const ROLES: [&str; 4] = ["single", "leader", "follower", "candidate"];
 
 pub(super) static TABLE: LazyLock<[Metric; 46]> = LazyLock::new(|| {
@@ -311,7 +310,6 @@ fn metric(
     Metric { name, kind, labels, help, rows: Box::new(rows) }
 }
 
-/// A gauge with a single series.
 fn of_node(name: &'static str, help: &'static str, value: fn(&Sample) -> Value) -> Metric {
     metric(name, Gauge, &[], help, move |sample| vec![Row(vec![], value(sample))])
 }
@@ -340,7 +338,6 @@ fn of_chain(
     })
 }
 
-/// A counter of the requests of each chain.
 fn of_requests(name: &'static str, help: &'static str, count: fn(&ChainStats) -> u64) -> Metric {
     metric(name, Counter, CHAIN, help, move |sample| {
         let chains = sample.request_stats.chains.iter();
@@ -360,7 +357,6 @@ fn of_peer(
     })
 }
 
-/// A metric with a series for each validator.
 fn of_validator(
     name: &'static str,
     kind: MetricType,

@@ -10,7 +10,6 @@ pub(in crate::ops) const HANDED_OVER: Option<i64> = Some(1);
 /// A reason for `503` on `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotReady {
-    /// No Raft leader is known.
     NoQuorum,
     /// Fewer than t members can sign. The others are away or in state recovery.
     BelowThreshold,
@@ -51,7 +50,6 @@ impl NotReady {
     ];
 
     /// Its word in `/readyz`.
-    #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
             Self::NoQuorum => "no_quorum",
@@ -141,7 +139,6 @@ pub fn assess(status: &mut Status) {
     status.ready = status.not_ready.is_empty();
 }
 
-/// One line of `/readyz`.
 pub(in crate::ops) struct Line<'s> {
     pub(in crate::ops) word: &'s str,
     pub(in crate::ops) chain: Option<&'s ChainStatus>,
@@ -152,7 +149,6 @@ pub(in crate::ops) struct Line<'s> {
 impl Status {
     /// The answer of `/readyz` when the node is not ready. Each reason has a line that begins with
     /// its word. Unusable keys have a line for each chain, with the cause.
-    #[must_use]
     pub fn why_not_ready(&self) -> String {
         let mut lines: Vec<String> = self.lines().iter().map(|line| format!("{line}\n")).collect();
         lines.dedup();
@@ -160,14 +156,12 @@ impl Status {
     }
 
     /// How many more members the cluster can lose, of the chain where it is fewest; `None` if it cannot sign.
-    #[must_use]
     pub fn can_lose(&self) -> Option<usize> {
         let spare = self.chains.iter().map(|it| it.able.len().checked_sub(it.threshold.into()));
         spare.min().flatten()
     }
 
     /// The same as a fact, for a cluster that signs.
-    #[must_use]
     pub fn margin(&self) -> Option<String> {
         Some(match self.can_lose()? {
             _ if self.members.is_empty() => {

@@ -14,11 +14,8 @@ impl Raft {
     /// Makes a re-added member a voter under its new id. Its old id, whose state was lost, never
     /// votes again. Call this at the leader, with the Raft generation that the member itself
     /// reports. It may be repeated after a failure, and does nothing if the member already votes.
-    ///
-    /// # Errors
-    /// [`RaftError::NotLeader`]; [`RaftError::SteppingDown`]; [`RaftError::OldGeneration`] if a later generation of
-    /// the member votes already;
-    /// [`RaftError::Deadline`] if the member or a majority did not follow in time.
+    /// Fails with [`RaftError::NotLeader`]; [`RaftError::SteppingDown`]; [`RaftError::OldGeneration`] if a later generation of
+    /// the member votes already; [`RaftError::Deadline`] if the member or a majority did not follow in time.
     pub async fn admit(&self, who: MemberId, raft_generation: u64) -> Result<(), RaftError> {
         let id = RaftId::new(who, raft_generation)?;
         let voters: BTreeSet<u64> =
@@ -47,9 +44,6 @@ impl Raft {
     }
 
     /// Lets nobody vote who is no member any more. Call this at the leader; it does nothing if there is none.
-    ///
-    /// # Errors
-    /// As for [`Self::admit`].
     pub async fn dismiss(&self, members: &BTreeSet<MemberId>) -> Result<(), RaftError> {
         let voters: BTreeSet<u64> =
             self.shared.core.metrics().borrow().membership_config.voter_ids().collect();

@@ -61,12 +61,9 @@ impl Raft {
     ///
     /// After one last heartbeat this member is silent. The successor is asked to stand for election
     /// as soon as the others may vote again, and before one of them stands by itself.
-    ///
-    /// # Errors
     /// This member stays the leader after [`RaftError::NotAVoter`], [`RaftError::NoSuccessor`],
-    /// [`RaftError::Behind`], and [`RaftError::NotSucceeded`] unless another one is elected later.
-    /// Other errors are [`RaftError::NotLeader`], [`RaftError::SteppingDown`] and
-    /// [`RaftError::Stopped`].
+    /// [`RaftError::Behind`], and [`RaftError::NotSucceeded`] unless another one is elected later. Other errors are
+    /// [`RaftError::NotLeader`], [`RaftError::SteppingDown`] and [`RaftError::Stopped`].
     pub async fn hand_over(&self, to: Option<MemberId>) -> Result<MemberId, RaftError> {
         let known = self.shared.leadership.borrow().clone();
         if let Some(leader) = known.leader.filter(|leader| to == Some(*leader)) {
@@ -137,7 +134,6 @@ impl Raft {
         }
     }
 
-    /// Waits until another member leads.
     async fn wait_for_successor(&self, silence: Silence) -> Result<MemberId, RaftError> {
         let waited = self.shared.timing.election_max.saturating_mul(ELECTION_TIMEOUTS);
         let mut leadership = self.leadership();

@@ -18,7 +18,6 @@ use cosigner_core::verified::Verified;
 /// validators and for each member that forwards. Further ones are refused as busy.
 pub(crate) const MOST_WAITING: usize = 64;
 
-/// The requests of one chain.
 pub(crate) struct ChainQueue {
     pub(crate) key: Arc<ChainKey>,
     /// The highest known signature. It was made here, forwarded, reported or replicated, and is
@@ -51,7 +50,6 @@ pub(crate) struct Recovery {
     pub(crate) answered: BTreeSet<MemberId>,
 }
 
-/// What to do with a request.
 pub(crate) enum NextStep {
     /// Answer the request with this signature.
     Repeat(SigningRequest, Verified),
@@ -166,10 +164,7 @@ impl ChainQueue {
 
     /// Takes a reported watermark: its signature, and during a recovery also its fields as a hint.
     /// Returns a signature that was not known yet.
-    ///
-    /// # Errors
-    /// [`WrongSignature`] if the signature does not verify. The report then only counts as an
-    /// answer.
+    /// Fails if the signature does not verify. The report then only counts as an answer.
     pub(crate) fn report(
         &mut self,
         member: MemberId,

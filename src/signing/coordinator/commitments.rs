@@ -12,12 +12,9 @@ const MOST_COMMITMENTS: usize = 4 * POOL_TARGET;
 /// ones.
 const MOST_SEEN: usize = 64 * POOL_TARGET;
 
-/// Result of decoding a commitment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Decoded {
-    /// No commitment waits.
     Nothing,
-    /// One commitment is ready.
     One,
     /// The bytes are not a valid commitment.
     Bad,
@@ -97,7 +94,6 @@ impl Commitments {
         }
     }
 
-    /// The oldest commitment.
     pub(crate) fn take(&mut self) -> Option<NonceCommitment> {
         if self.decoded.is_empty() {
             self.decode_one();

@@ -66,7 +66,6 @@ struct Entry {
 
 /// What a new signing set requires.
 pub(crate) struct Wanted<'a> {
-    /// Signers in a set.
     pub(crate) signers: usize,
     /// Nonces that each signer spends.
     pub(crate) nonces: usize,
@@ -90,7 +89,6 @@ impl MemberTable {
         Self { me, entries, seen: Seen::default(), faults: Vec::new() }
     }
 
-    /// Members have joined or left.
     pub(crate) fn set_members(&mut self, members: &BTreeSet<MemberId>) {
         self.entries.retain(|member, _| members.contains(member));
         for &member in members {
@@ -120,7 +118,6 @@ impl MemberTable {
         }
     }
 
-    /// A message from the member has arrived.
     pub(crate) fn heard(&mut self, member: MemberId) {
         if let Some(entry) = self.entries.get_mut(&member) {
             entry.silent_since = None;

@@ -12,14 +12,12 @@ use crate::protocol::Part;
 use crate::types::MemberId;
 use cosigner_core::key::ChainKey;
 
-/// The signing sets of a session.
 #[derive(Default)]
 pub(crate) struct OpenSets {
     sets: Vec<OpenSet>,
     next_round: u32,
 }
 
-/// A signing set that waits for shares.
 pub(crate) struct OpenSet {
     pub(crate) members: BTreeSet<MemberId>,
     answered: BTreeSet<MemberId>,
@@ -84,12 +82,10 @@ impl OpenSets {
         self.sets.iter().filter(|set| !set.dead)
     }
 
-    /// Whether a set can still complete.
     pub(crate) fn has_live(&self) -> bool {
         self.live().next().is_some()
     }
 
-    /// Members that were asked in live sets.
     pub(crate) fn asked_members(&self) -> impl Iterator<Item = MemberId> {
         self.live().flat_map(|set| &set.members).copied()
     }
@@ -99,12 +95,10 @@ impl OpenSets {
         self.live().flat_map(|set| set.members.difference(&set.answered)).copied().collect()
     }
 
-    /// Whether the member was asked in any set.
     pub(crate) fn asked(&self, member: MemberId) -> bool {
         self.sets.iter().any(|set| set.members.contains(&member))
     }
 
-    /// Whether the member was asked for a share of this round.
     pub(crate) fn asked_in(&self, member: MemberId, round: u32) -> bool {
         self.round(round).is_some_and(|round| round.commitments.contains_key(&member))
     }
@@ -113,7 +107,6 @@ impl OpenSets {
         self.sets.iter().flat_map(|set| &set.rounds).find(|round| round.id == id)
     }
 
-    /// A decoded commitment of one of the sets.
     pub(crate) fn known(&self, raw: &RawCommitment) -> Option<NonceCommitment> {
         let rounds = self.sets.iter().flat_map(|set| &set.rounds);
         let mut commitments = rounds.flat_map(|round| round.commitments.values());

@@ -174,7 +174,6 @@ impl Coordinator {
         self.raw_timer(now);
     }
 
-    /// When [`Self::timer`] wants to be called next.
     pub(crate) fn next_timer(&self) -> Option<Instant> {
         self.chain_queues
             .values()

@@ -24,7 +24,6 @@ use cosigner_core::participant::POOL_TARGET;
 /// Most requests of one chain that are signed at a time. Further ones are answered "ask again".
 const MOST_AT_A_TIME: usize = 4;
 
-/// Most signing sets for one request.
 const MOST_SETS: u32 = 4;
 
 /// A signing set for raw bytes is late after this, doubled each time. The limit is generous because
@@ -167,7 +166,6 @@ impl Coordinator {
         self.finish_raw(id, verdict);
     }
 
-    /// Takes a member's answer.
     pub(crate) fn raw_answer(&mut self, member: MemberId, answer: RawAnswer, present: Present<'_>) {
         let RawAnswer { session: id, sets, body } = answer;
         // Report answers to sessions that this coordinator never opened.
@@ -299,10 +297,7 @@ impl Coordinator {
     }
 
     /// The whole key has signed. I5: the signature is used only after it verified over the bytes.
-    ///
-    /// # Errors
-    /// [`KeyFault::BadSignature`] if it does not verify. The request then waits for
-    /// [`Self::raw_failed`].
+    /// Fails with [`KeyFault::BadSignature`] if it does not verify. The request then waits for [`Self::raw_failed`].
     pub(crate) fn raw_signed(
         &mut self,
         id: SessionId,
@@ -331,7 +326,6 @@ impl Coordinator {
     }
 }
 
-/// Opens one more signing set for a session.
 fn open(
     member_table: &mut MemberTable,
     session: &mut RawSigningSession,

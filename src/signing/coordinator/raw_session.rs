@@ -22,7 +22,6 @@ use cosigner_core::key::ChainKey;
 /// How a request for raw bytes ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RawVerdict {
-    /// `signed`
     Signed(Signature),
     /// `refused`: these bytes are never signed, and asking again does not help.
     Refused(String),
@@ -35,7 +34,6 @@ pub enum RawVerdict {
 pub struct RawReply {
     /// Name of the request.
     pub ticket: u64,
-    /// What to answer.
     pub verdict: RawVerdict,
     /// For the log line.
     pub trace: RawRequestTrace,
@@ -44,25 +42,20 @@ pub struct RawReply {
 /// The data of the log line for a request for raw bytes. It never contains the bytes.
 #[derive(Clone, Debug)]
 pub struct RawRequestTrace {
-    /// The chain.
     pub chain: ChainId,
     /// Length of the signed bytes. 0 if they were not built.
     pub length: usize,
     /// SHA-256 of the signed bytes.
     pub digest: Option<[u8; 32]>,
-    /// When the request was received here.
     pub received: Instant,
-    /// When the signature was complete.
     pub settled: Option<Instant>,
     /// Members whose shares are in the signature.
     pub signers: Vec<MemberId>,
-    /// Signing sets opened.
     pub sets: u32,
     /// Members that sent an invalid share.
     pub culprits: Vec<MemberId>,
 }
 
-/// A request as the coordinator received it.
 pub(crate) struct RawSigningRequest {
     pub(crate) ticket: u64,
     pub(crate) chain: ChainId,
@@ -78,7 +71,6 @@ pub(crate) struct RawQueue {
     pub(crate) log_limits: BTreeMap<MemberId, LineLimit>,
 }
 
-/// One request being signed.
 pub(crate) struct RawSigningSession {
     pub(crate) id: SessionId,
     pub(crate) ticket: u64,
@@ -91,15 +83,12 @@ pub(crate) struct RawSigningSession {
     pub(crate) sets: OpenSets,
     /// Members that can no longer take part.
     pub(crate) excluded: BTreeSet<MemberId>,
-    /// Members that refuse these bytes, and why.
     pub(crate) refusals: BTreeMap<MemberId, String>,
     pub(crate) hedge_at: Option<Instant>,
     pub(crate) trace: RawRequestTrace,
 }
 
 impl RawVerdict {
-    /// The word used in logs and status.
-    #[must_use]
     pub const fn word(&self) -> &'static str {
         match self {
             Self::Signed(_) => "signed",

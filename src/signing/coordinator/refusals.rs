@@ -24,7 +24,6 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 const CHANGE: Duration = Duration::from_secs(2);
 
 impl Coordinator {
-    /// Whether the member was asked for this answer in an open session.
     pub(super) fn was_asked(
         &mut self,
         chain: &ChainId,

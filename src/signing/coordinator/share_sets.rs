@@ -204,7 +204,6 @@ impl Coordinator {
         SessionId(id.to_be_bytes())
     }
 
-    /// Whether this coordinator has ever opened the session.
     pub(crate) fn is_own(&self, id: SessionId) -> bool {
         let number = u64::try_from(u128::from_be_bytes(id.0) & u128::from(u64::MAX));
         number.is_ok_and(|number| {
@@ -230,7 +229,6 @@ impl Coordinator {
         }
     }
 
-    /// A decoded commitment of this session.
     pub(crate) fn known(
         &self,
         chain: &ChainId,

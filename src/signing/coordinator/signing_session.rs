@@ -34,7 +34,6 @@ pub(crate) fn measures_latency(carried: &Carried) -> bool {
     matches!(carried, Carried::Whole(extension) if !extension.is_long())
 }
 
-/// A request as the coordinator received it.
 #[derive(Clone, Debug)]
 pub(crate) struct SigningRequest {
     pub(crate) origin: Origin,
@@ -77,9 +76,7 @@ pub(crate) struct SigningSession {
     answers: Vec<TracedAnswer>,
 }
 
-/// The grants of one session for the whole key.
 pub(crate) struct OpenGrants {
-    /// Members that were asked.
     pub(crate) asked: BTreeSet<MemberId>,
     /// Members that will not grant in this session.
     pub(crate) refused: BTreeSet<MemberId>,
@@ -195,7 +192,6 @@ impl SigningSession {
         self.sets.late()
     }
 
-    /// Whether the member was asked in this session.
     pub(crate) fn asked(&self, member: MemberId) -> bool {
         match &self.grants {
             Some(grants) => grants.asked.contains(&member),
@@ -235,7 +231,6 @@ impl SigningSession {
         }
     }
 
-    /// The trace of the whole session, when it ends.
     pub(crate) fn into_trace(mut self) -> RequestTrace {
         let silent = self.late();
         let silent = silent.iter().map(|&member| TracedAnswer { member, at: None, refused: "" });

@@ -49,7 +49,6 @@ pub(crate) struct Context {
     pub(crate) wall: UnixMillis,
 }
 
-/// A member that can be reached.
 pub(crate) struct Peer {
     pub(crate) link: LinkId,
     /// The number of its requests that this node coordinates.
@@ -92,7 +91,6 @@ impl Context {
         is_new
     }
 
-    /// The recorded incarnations that supersede the named ones.
     pub(crate) fn superseded(
         &self,
         named: impl Iterator<Item = (MemberId, Incarnation)>,
@@ -103,7 +101,6 @@ impl Context {
         over.cloned().collect()
     }
 
-    /// Records the misbehaviour of another member.
     pub(crate) fn fault(&mut self, member: MemberId, kind: Misbehaviour) {
         if member != self.me {
             self.faults.note(member, kind, self.now);
@@ -154,7 +151,6 @@ impl Context {
         }
     }
 
-    /// Why requests of this chain fail now.
     pub(crate) fn cause_of_failure(&self, chain: &ChainId) -> Cause {
         if self.hindrance().is_some() {
             Cause::NoQuorum
@@ -207,7 +203,6 @@ impl Context {
         }
     }
 
-    /// Reports to a coordinator which of the incarnations that it names are superseded.
     pub(super) fn report_superseded(&mut self, caller: Caller, over: Vec<SignedIncarnation>) {
         for later in over {
             match caller {
@@ -219,7 +214,6 @@ impl Context {
 
     // ---- reports --------------------------------------------------------------------------------
 
-    /// The report of this member about one of its chains.
     pub(super) fn report(&self, chain: ChainId, key: KeyId) -> Report {
         let fields =
             self.participant.record(&chain).and_then(Record::mark).and_then(Mark::fields).cloned();
@@ -254,7 +248,6 @@ impl Context {
         said.or_else(|| is_apart.then(|| FORMER_SHARE.to_owned()))
     }
 
-    /// Whether the chain's key is whole.
     pub(crate) fn is_whole(&self, chain: &ChainId) -> bool {
         self.keys.get(chain).is_some_and(|key| key.is_whole())
     }

@@ -5,12 +5,10 @@ use std::fmt;
 
 use crate::types::{MemberId, name_members};
 
-/// Why a cluster cannot sign now.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hindrance {
     /// Members that are up but whose disks are not proven yet (I8).
     pub unproven: BTreeSet<MemberId>,
-    /// Members that cannot be reached.
     pub absent: BTreeSet<MemberId>,
     /// The others that take part in no signature of the chain, with the reason and what to do.
     pub unable: BTreeMap<MemberId, String>,

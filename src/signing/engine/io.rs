@@ -21,9 +21,7 @@ use cosigner_core::participant::Starting;
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 use cosigner_core::state_current::Start;
 
-/// What an engine is made from.
 pub struct EngineOptions {
-    /// This member.
     pub me: MemberId,
     /// Its incarnation, signed (I8).
     pub signed_incarnation: SignedIncarnation,
@@ -34,13 +32,11 @@ pub struct EngineOptions {
     pub tells_all: bool,
     /// How long a request that fails is tried again before its validator is told.
     pub keep_open: Duration,
-    /// The Raft generation of its Raft state.
     pub raft_generation: u64,
     /// Watermark files of chains that are not among `chains`.
     pub unconfigured_chains: Vec<UnconfiguredChain>,
     /// The keys of the member list whose chains are not among `chains`.
     pub unserved_keys: Vec<UnservedKey>,
-    /// All members, this one included.
     pub members: BTreeSet<MemberId>,
     /// Incarnations of others that state recoveries have recorded (I8).
     pub incarnations: BTreeMap<MemberId, SignedIncarnation>,
@@ -57,71 +53,48 @@ pub struct EngineOptions {
 /// Reads what Raft has replicated for a chain and key. It is a hint and is verified before use.
 pub type Replica = Box<dyn Fn(&ChainId, &KeyId) -> Option<Settled> + Send>;
 
-/// An event at a node.
 pub enum Input {
     /// A validator of this node requests a signature. `ticket` identifies the request in the reply.
     Ask {
         /// Name of the request.
         ticket: u64,
-        /// The chain.
         chain: ChainId,
-        /// The content to sign.
         fields: Fields,
-        /// Extension to be signed with it.
         extension: Option<Extension>,
     },
     /// A validator of this node requests a signature over raw bytes.
     AskRaw {
         /// Number of the request, from the same sequence as in [`Self::Ask`].
         ticket: u64,
-        /// The chain.
         chain: ChainId,
-        /// The content to sign.
         message: RawMessage,
     },
-    /// A link to a member is up.
     Up {
-        /// The member.
         peer: MemberId,
-        /// The link.
         link: LinkId,
-        /// The incarnation that the member reports.
         incarnation: Incarnation,
     },
-    /// A link is down.
     Down {
-        /// The member.
         peer: MemberId,
-        /// The link.
         link: LinkId,
     },
-    /// A message came in.
     Message {
-        /// The member.
         peer: MemberId,
-        /// The link.
         link: LinkId,
-        /// The message.
         message: Message,
     },
-    /// A watermark write has returned.
     Written {
-        /// The chain.
         chain: ChainId,
-        /// Its receipt.
         receipt: Watermarked,
     },
     /// A watermark write has failed; the chain stops.
     WriteFailed {
-        /// The chain.
         chain: ChainId,
     },
     /// [`Effect::StoreIncarnation`] is done: the incarnation is durable, on disk and in the boot
     /// record.
     IncarnationStored {
-        /// The member.
         member: MemberId,
-        /// Its incarnation.
         incarnation: Incarnation,
     },
     /// [`Effect::StoreIncarnation`] has failed. The member gets no answer, and may ask again.
@@ -138,25 +111,18 @@ pub enum Input {
     Abandoned(u64),
     /// A whole key has signed or failed.
     KeyUsed {
-        /// The chain.
         chain: ChainId,
-        /// What came of it.
         result: Result<Signatures, KeyFault>,
     },
     /// A whole key has signed raw bytes or failed.
     KeyUsedRaw {
-        /// The chain.
         chain: ChainId,
-        /// What came of it.
         result: Result<Signature, KeyFault>,
     },
-    /// A task is done.
     Computed(Box<Computed>),
     /// The access to a whole key was checked.
     KeyHealth {
-        /// The chain.
         chain: ChainId,
-        /// Whether it could sign now.
         health: Result<(), KeyFault>,
     },
     /// This member has other generations of shares of a split key than before.
@@ -170,7 +136,6 @@ pub enum Input {
     },
     /// Others have signed this, with shares of an earlier generation too: those are given no more.
     TakeOver {
-        /// The chain.
         chain: ChainId,
         /// The records of the others.
         records: Vec<Record>,
@@ -182,20 +147,16 @@ pub enum Input {
     /// A validator of this node requests something that the settings rule out, or has stopped doing
     /// so.
     Misfit {
-        /// The chain of its connection.
         chain: ChainId,
         /// What it requests, as text for the operator.
         why: Option<String>,
     },
     /// The member list has these members now, this one included. Those that have left have no share of any key.
     Members(BTreeSet<MemberId>),
-    /// Raft has another leader, or none.
     Leader(Option<MemberId>),
     /// A member misbehaves at the level of its link.
     Fault {
-        /// The member.
         member: MemberId,
-        /// What it did.
         kind: Misbehaviour,
     },
     /// The time that [`super::Engine::next_timer`] named has come.
@@ -206,9 +167,7 @@ pub enum Input {
 pub enum Effect {
     /// Write a record durably into the watermark file of a chain. The write is never cancelled.
     Write {
-        /// The chain.
         chain: ChainId,
-        /// The record.
         record: Record,
     },
     /// Store that a member has begun an incarnation: on disk, then in the boot record. Answered by
@@ -217,7 +176,6 @@ pub enum Effect {
     /// Store a new incarnation of this member, with this number and a random id, signed. Answered by
     /// [`Input::IncarnationBegun`].
     BeginIncarnation {
-        /// Its number.
         number: u64,
     },
     /// Store what state recovery found. Answered by [`Input::Adopted`].
@@ -234,22 +192,17 @@ pub enum Effect {
     Prove,
     /// A member has reported the Raft generation of its Raft state.
     RaftGeneration {
-        /// The member.
         member: MemberId,
-        /// The number.
         raft_generation: u64,
     },
     /// Stop this process: another process of this member has begun a later incarnation (I8).
     Superseded {
-        /// The incarnation of this process.
         own: Incarnation,
-        /// The later incarnation.
         begun: Incarnation,
     },
     /// Use the whole key of a chain. The call is never cancelled and is answered by
     /// [`Input::KeyUsed`]. At most one call for each chain runs at a time.
     UseKey {
-        /// The chain.
         chain: ChainId,
         /// The receipt of a complete set of grants, with the bytes (I7).
         granted: Granted,
@@ -257,7 +210,6 @@ pub enum Effect {
     /// Use the whole key of a chain for raw bytes, as [`Self::UseKey`]. Answered by
     /// [`Input::KeyUsedRaw`].
     SignRaw {
-        /// The chain.
         chain: ChainId,
         /// The raw bytes, with the receipt that they cannot be a vote.
         allowed: RawAllowed,
@@ -268,14 +220,10 @@ pub enum Effect {
     /// Give up leadership: another member has a faster disk, or can use a whole key that this one
     /// cannot.
     StepDown,
-    /// Send a message.
     Send {
-        /// The link.
         link: LinkId,
-        /// The message.
         message: Message,
     },
-    /// Answer a validator.
     Reply(Conclusion),
     /// Count a request that this member has coordinated, for its own validators or for another
     /// member.
@@ -290,15 +238,12 @@ pub enum Effect {
     LetValidatorsOfGo(ChainId),
 }
 
-/// The answer to a validator's request.
 pub struct Conclusion {
     /// Name of the request.
     pub ticket: u64,
-    /// What to answer.
     pub verdict: Verdict,
     /// For the log line.
     pub trace: RequestTrace,
-    /// The member that coordinated it.
     pub coordinator: MemberId,
     /// Whether the coordinator answered without leading. False for failed requests.
     pub deputy: bool,
@@ -326,7 +271,6 @@ impl Cause {
     pub const ALL: [Self; 5] = [Self::NoQuorum, Self::Disk, Self::Key, Self::Settings, Self::Late];
 
     /// The word used in metrics and in the history.
-    #[must_use]
     pub const fn word(self) -> &'static str {
         match self {
             Self::NoQuorum => "no_quorum",
@@ -345,7 +289,6 @@ pub struct Snapshot {
     pub leader: Option<MemberId>,
     /// Members with a live link.
     pub reachable: BTreeMap<MemberId, PeerSnapshot>,
-    /// This member's incarnation.
     pub incarnation: Incarnation,
     /// The latest known incarnation of each other member.
     pub incarnations: BTreeMap<MemberId, Incarnation>,
@@ -355,24 +298,19 @@ pub struct Snapshot {
     pub hindrance: Option<Hindrance>,
     /// The misbehaviour of other members since the start, with counts.
     pub faults: BTreeMap<(MemberId, Misbehaviour), u64>,
-    /// The state of each chain.
     pub chains: BTreeMap<ChainId, ChainSnapshot>,
     /// Chains that this process does not serve, though this member has a share of their keys.
     pub unserved: Vec<ChainId>,
 }
 
-/// One member in a [`Snapshot`].
 #[derive(Clone, Debug, Default)]
 pub struct PeerSnapshot {
-    /// The incarnation that it reports.
     pub incarnation: Option<Incarnation>,
     /// Whether its disk is proven to be current, as it reports.
     pub state_current: bool,
-    /// Round-trip time of the last ping.
     pub rtt: Option<Duration>,
     /// How far its clock is ahead of this node's, in milliseconds, but for the time that its last report took.
     pub clock_ahead_ms: Option<i64>,
-    /// The watermarks that it last reported.
     pub watermarks: BTreeMap<ChainId, Hrs>,
     /// The chains for which it could coordinate requests, as it last reported: it serves them and
     /// can use the key if that is whole.
@@ -385,7 +323,6 @@ pub struct PeerSnapshot {
     pub misfits: BTreeMap<ChainId, String>,
 }
 
-/// One chain in a [`Snapshot`].
 #[derive(Clone, Debug, Default)]
 pub struct ChainSnapshot {
     /// How many shares or grants a signature needs, with the present shares.
@@ -411,7 +348,6 @@ pub struct ChainSnapshot {
 impl Input {
     /// The long extension in this input, if any. The engine needs its digest at once, so another
     /// thread should compute it beforehand.
-    #[must_use]
     pub fn long_extension(&self) -> Option<&Extension> {
         let extension = match self {
             Self::Ask { extension, .. } => extension.as_ref(),

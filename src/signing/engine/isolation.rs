@@ -26,7 +26,6 @@ pub(super) struct Isolation {
 }
 
 impl Isolation {
-    /// A new node has no links.
     pub(super) const fn new(now: Instant) -> Self {
         Self { since: Some(now), left: BTreeMap::new(), is_over: false }
     }

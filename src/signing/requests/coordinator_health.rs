@@ -14,7 +14,6 @@ use crate::types::{ChainId, Hrs, Step};
 
 /// Failures in a row after which a member is avoided.
 const MOST_FAILURES: u32 = 3;
-/// How long it is avoided then.
 const AVOIDED: Pauses = Pauses {
     first: Duration::from_secs(10),
     longest: Duration::from_secs(640),
@@ -52,7 +51,6 @@ impl CoordinatorHealth {
         self.avoided.is_paused(now) || self.late_since.is_some_and(|since| now < since + LATE_FOR)
     }
 
-    /// Avoids the member for a while.
     pub(super) fn avoid(&mut self, now: Instant) {
         self.failures.clear();
         self.avoided.pause(AVOIDED, now);
@@ -77,7 +75,6 @@ impl CoordinatorHealth {
         self.failures.remove(&(chain, step));
     }
 
-    /// The member has failed a request.
     pub(super) fn record_failure(&mut self, chain: ChainId, hrs: Hrs, now: Instant) {
         let (count, last) = self.failures.entry((chain, hrs.step)).or_insert((0, hrs));
         if *count > 0 && *last == hrs {

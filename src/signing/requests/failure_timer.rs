@@ -45,7 +45,6 @@ impl FailureTimer {
         self.has_given_up(now)
     }
 
-    /// Records why a request has failed.
     pub(crate) fn record_reason(&mut self, why: &str) {
         why.clone_into(&mut self.why);
     }
@@ -55,7 +54,6 @@ impl FailureTimer {
         self.failing_since.is_some_and(|since| now.saturating_duration_since(since) >= limit)
     }
 
-    /// Why the last failed request has failed.
     pub(crate) fn why(&self) -> &str {
         &self.why
     }

@@ -4,14 +4,12 @@ use std::collections::BTreeSet;
 
 use crate::types::MemberId;
 
-/// Where a request is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// This node coordinates it.
     Here,
     /// Another member does.
     To {
-        /// The member.
         member: MemberId,
         /// It is asked to coordinate although it does not lead.
         deputy: bool,
@@ -25,7 +23,6 @@ pub enum Route {
 ///
 /// Any member may coordinate, because safety depends only on the rule of each cosigner. All members
 /// choose the same deputy, which keeps requests in one order while no leader is known.
-#[must_use]
 pub fn route(
     me: MemberId,
     leader: Option<MemberId>,

@@ -15,7 +15,6 @@
 mod awskms;
 mod fault;
 mod file;
-mod lazy_key;
 mod open;
 mod permit;
 #[cfg(feature = "pkcs11")]

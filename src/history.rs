@@ -146,7 +146,6 @@ pub struct NewestVotes {
 /// The events of the asked heights, and how far back this member remembers.
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 pub struct Remembered {
-    /// In the order in which they happened.
     #[prost(message, repeated, tag = "1")]
     pub events: Vec<Event>,
     /// The lowest height of any event; 0 without events.

@@ -23,8 +23,7 @@ use zeroize::Zeroizing;
 use crate::frost::SigningShare;
 use crate::store::Batch;
 use crate::types::{
-    CertificatePin, ChainId, Cluster, ClusterKey, MemberId, PublicKey, SetupHash, Threshold,
-    name_members,
+    ChainId, Cluster, ClusterKey, MemberId, PublicKey, SetupHash, Threshold, name_members,
 };
 
 pub use cipher::SecretKind;
@@ -181,7 +180,6 @@ impl Keystore {
     }
 
     /// This node's identity: opaque secret bytes, which `protocol` made.
-    /// Fails if there is none.
     pub fn identity(&self) -> Result<Zeroizing<Vec<u8>>, KeystoreError> {
         let bytes = self.records.get(NODE, IDENTITY)?;
         bytes.ok_or_else(|| lost(&self.path, "this node's identity", "missing"))
@@ -208,7 +206,6 @@ impl Keystore {
 
     /// The share of this chain's present key, as it was sealed. Without a member list to compare it
     /// with, it must not sign.
-    /// Fails if it is damaged or cannot be read.
     pub fn present_share(&self, chain: &ChainId) -> Result<Option<HeldShare>, KeystoreError> {
         self.share_at(SHARES, chain.as_str().as_bytes())
     }
@@ -276,11 +273,6 @@ impl Keystore {
              Take cluster.toml from another member, and compare: only addresses may change by hand",
             self.path.display()
         ))
-    }
-
-    /// The pin that this node's certificate was sealed with.
-    pub fn pin(&self) -> Option<CertificatePin> {
-        self.members.pins.get(&self.members.me).copied()
     }
 }
 

@@ -3,10 +3,8 @@
 //! The members are processes of this program, made by `split-key` and `start` as an operator would. The
 //! validator is [`node`], or a real CometBFT. Everything is on loopback and in temporary directories.
 
-mod block;
 mod cluster;
 mod comet;
-mod failover;
 pub mod node;
 mod process;
 mod throwaway;
@@ -15,13 +13,13 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use self::block::Row;
 use self::cluster::Cluster;
 use self::comet::Comet;
-use self::failover::Failover;
 use self::node::Node;
 use self::node::drive::{Plan, Summary, drive};
 use self::process::failed;
+use cluster::Signed;
+use node::drive::Block;
 
 pub use throwaway::{free_port, write_throwaway_key};
 
@@ -42,7 +40,6 @@ pub struct Show {
 }
 
 /// Starts everything, shows a line for each block, and removes everything again.
-/// Fails if the cluster or the validator does not start or does not go on.
 pub fn run(show: &Show) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime.map_err(failed("no runtime"))?;
@@ -93,7 +90,7 @@ async fn with_small_validator(show: &Show, screen: &mut Screen) -> io::Result<()
     let mut summary = Summary::default();
     while show.blocks.is_none_or(|blocks| summary.blocks < blocks) {
         let mut shown = Ok(());
-        let each = |block: &node::drive::Block| {
+        let each = |block: &Block| {
             shown = screen.block(Row::of(block), &mut cluster);
         };
         let driven = drive(&mut node, &plan, &mut summary, each).await;
@@ -137,7 +134,7 @@ impl Screen {
             "a throwaway key is split among cosigners 1, 2 and 3; any two of them sign; {leader} leads\n\
              the live page of cosigner 1: {}\n\n{}",
             cluster.page(),
-            block::HEADER
+            HEADER
         ))
     }
 
@@ -172,4 +169,91 @@ fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
     written.map_err(failed("standard output cannot be written"))
+}
+
+/// Over the lines of the blocks.
+const HEADER: &str = "  height  round      after  leader shares of  precommit in\n";
+
+/// A block as the validator saw it.
+struct Row {
+    height: i64,
+    round: i32,
+    /// What was not as usual.
+    remark: String,
+}
+
+impl Row {
+    fn of(block: &Block) -> Self {
+        let remark = match (block.refused, block.retries) {
+            (0, 0) => String::new(),
+            (0, retries) => format!("asked {retries} times again"),
+            (refused, _) => format!("refused {refused} times"),
+        };
+        Self { height: block.height, round: block.round, remark }
+    }
+
+    fn line(&self, gap: Option<Duration>, cluster: &Cluster) -> String {
+        let or_dash = |text: Option<String>| text.unwrap_or_else(|| "-".to_owned());
+        let after = gap.map(|gap| format!("{} ms", gap.as_millis())).unwrap_or_default();
+        let leader = or_dash(cluster.leader().map(|id| id.to_string()));
+        let Signed { shares_of, total_ms } = cluster.precommit(self.height);
+        let shares = shares_of.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ");
+        let took = or_dash(total_ms.map(|ms| format!("{ms:.2} ms")));
+        let Self { height, round, remark } = self;
+        let line = format!(
+            "{height:>8} {round:>6} {after:>10} {leader:>7} {shares:>9} {took:>13}  {remark}"
+        );
+        format!("{}\n", line.trim_end())
+    }
+}
+
+/// Blocks from one death to the next.
+const CYCLE: u64 = 15;
+/// The block of a cycle after which the leader dies.
+const DEATH: u64 = 5;
+/// The block of a cycle after which it is started again.
+const RETURN: u64 = 10;
+
+/// Who is dead.
+#[derive(Default)]
+struct Failover {
+    dead: Option<u16>,
+    /// Until the first block without it.
+    died: Option<Instant>,
+}
+
+impl Failover {
+    /// What happened, a sentence each, and whether this was the first block after a death. `left`: blocks to
+    /// come, if that is known.
+    fn after_block(
+        &mut self,
+        seen: u64,
+        left: Option<u64>,
+        cluster: &mut Cluster,
+    ) -> io::Result<(Vec<String>, bool)> {
+        let mut events = Vec::new();
+        let died = self.died.take();
+        if let (Some(died), Some(dead)) = (died, self.dead) {
+            let ms = died.elapsed().as_millis();
+            events
+                .push(format!("the first block without cosigner {dead}, {ms} ms after its death"));
+        }
+        match self.dead {
+            // Nothing begins that would not be seen to its end.
+            None if seen % CYCLE == DEATH && left.is_none_or(|left| left >= RETURN - DEATH) => {
+                if let Some(leader) = cluster.leader() {
+                    cluster.kill_member(leader)?;
+                    (self.dead, self.died) = (Some(leader), Some(Instant::now()));
+                    events.push(format!("kill -9 of cosigner {leader}, the leader"));
+                }
+            }
+            Some(dead) if seen % CYCLE == RETURN && left != Some(0) => {
+                cluster.start_member(dead)?;
+                self.dead = None;
+                events.push(format!("cosigner {dead} is started again"));
+            }
+            _ => {}
+        }
+        Ok((events, died.is_some()))
+    }
 }

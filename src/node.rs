@@ -35,7 +35,6 @@ mod raft_transport;
 mod service;
 mod share_calls;
 mod share_maker;
-mod signer;
 mod signing_thread;
 mod start;
 mod startup_check;

@@ -15,7 +15,6 @@ mod accept;
 mod callers;
 mod connection;
 mod directory;
-mod job;
 mod rpc;
 mod tls;
 mod worker;

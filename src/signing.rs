@@ -37,7 +37,6 @@ pub use engine::{
 pub use recovery::RecoverySnapshot;
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;
-pub use requests::route::{Route, route};
 pub use task::{Computed, Task};
 
 #[cfg(test)]

@@ -6,7 +6,6 @@
 
 mod batch;
 mod directory;
-mod error;
 #[cfg(test)]
 mod power_cut;
 mod record;
@@ -15,17 +14,17 @@ mod writer;
 use std::fs::File;
 use std::io;
 use std::ops::RangeBounds;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
 use sled::Db;
 
-pub use batch::Batch;
-pub use error::StoreError;
-pub use record::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 use writer::Writer;
+
+pub use batch::Batch;
+pub use record::{MAX_KEY_BYTES, MAX_VALUE_BYTES};
 
 /// Memory that sled may fill with pages.
 const CACHE_BYTES: u64 = 16 << 20;
@@ -37,7 +36,6 @@ const SEGMENT_BYTES: usize = 2 << 20;
 const LOCK_PATIENCE: Duration = Duration::from_millis(500);
 /// Pause between two attempts to get the lock.
 const LOCK_RETRY: Duration = Duration::from_millis(10);
-/// Namespace of the record that says which format the database has.
 const FORMAT_NAMESPACE: &str = "store";
 const FORMAT_KEY: &[u8] = b"format";
 const FORMAT: &[u8] = b"cosigner store 1";
@@ -150,10 +148,6 @@ impl Store {
         Ok(all)
     }
 
-    pub fn first(&self, namespace: &str) -> Result<Option<Entry>, StoreError> {
-        self.range(namespace, ..)?.next().transpose()
-    }
-
     pub fn last(&self, namespace: &str) -> Result<Option<Entry>, StoreError> {
         self.range(namespace, ..)?.next_back().transpose()
     }
@@ -245,3 +239,49 @@ fn is_lock(error: &sled::Error) -> bool {
 
 #[cfg(test)]
 mod tests;
+
+/// Why a store could not be made, opened, read or written.
+///
+/// Clonable, because the first write error is the answer to everything that comes after it.
+#[derive(Clone, Debug, thiserror::Error)]
+pub enum StoreError {
+    /// There is no store, or one is in the way; it is unfinished, of another format, or damaged; or a key, a value or a
+    /// namespace has another length than allowed.
+    #[error("{0}")]
+    Unfit(String),
+    #[error("{} has mode {mode:04o}, allowed is at most 0700; run: chmod 700 {}", path.display(), path.display())]
+    LooseMode { path: PathBuf, mode: u32 },
+    #[error("the store at {} is in use by another process; stop that one first", path.display())]
+    InUse { path: PathBuf },
+    #[error("could not {doing} {}: {source}", path.display())]
+    Io { doing: &'static str, path: PathBuf, source: Arc<io::Error> },
+    #[error(
+        "the disk is full: the database could not {doing}; make room, and start again: nothing is lost"
+    )]
+    Full { doing: &'static str },
+    #[error("the database could not {doing}: {error}")]
+    Refused { doing: &'static str, error: String },
+    #[error("the database could not {doing}: {error}")]
+    Engine { doing: &'static str, error: String },
+    #[error("the thread that writes the store has died; restart the cosigner")]
+    WriterDied,
+}
+
+impl StoreError {
+    fn io(doing: &'static str, path: &Path, source: io::Error) -> Self {
+        Self::Io { doing, path: path.to_owned(), source: Arc::new(source) }
+    }
+
+    fn engine(doing: &'static str, error: &sled::Error) -> Self {
+        match error {
+            sled::Error::Io(source) if source.kind() == io::ErrorKind::StorageFull => {
+                Self::Full { doing }
+            }
+            // Neither is a word about what is stored: no rights, no more files, a disk that does not answer.
+            sled::Error::Io(source) if source.raw_os_error().is_some() => {
+                Self::Refused { doing, error: source.to_string() }
+            }
+            _ => Self::Engine { doing, error: error.to_string() },
+        }
+    }
+}

@@ -9,12 +9,45 @@ mod connection_log;
 mod control;
 mod dial;
 mod loss;
-mod rate_limiter;
 mod run;
 mod serve;
-mod sign;
 
 pub use address::{Address, AddressError};
 pub use control::{Connection, ConnectionState, Control};
 pub use run::run;
-pub use sign::Sign;
+use std::future::Future;
+
+use crate::privval::{Dialect, RawBytes, RawMessage, RawRefused, SignRequest};
+use crate::signing::{RawVerdict, Verdict};
+use crate::types::{ChainId, PublicKey};
+
+/// Answers the requests of validators. Cheap to clone: every connection holds one.
+pub trait Sign: Clone + Send + Sync + 'static {
+    /// The consensus public key of a chain. Keep it in memory: validators ask for it at every
+    /// height.
+    fn public_key(&self, chain: &str) -> Option<PublicKey>;
+
+    /// The privval dialect of a chain's validators, from the settings.
+    fn dialect(&self, _chain: &ChainId) -> Dialect {
+        Dialect::default()
+    }
+
+    /// Reports that a validator's request contradicts this signer's settings; `None` when they
+    /// match again.
+    fn misfit(&self, _chain: &ChainId, _why: Option<String>) {}
+
+    /// Decides on a request. The future is dropped if its validator no longer waits. Dropping it
+    /// must not stop anything that I1 to I5 depend on.
+    fn sign(&self, chain: ChainId, request: SignRequest) -> impl Future<Output = Verdict> + Send;
+
+    /// Decides on a request for raw bytes, under the same rules. By default raw bytes are not
+    /// signed.
+    fn sign_raw(
+        &self,
+        _chain: ChainId,
+        _message: RawMessage,
+    ) -> impl Future<Output = RawVerdict> + Send {
+        let configured = RawBytes::Off;
+        std::future::ready(RawVerdict::Refused(RawRefused::Off { configured }.to_string()))
+    }
+}

@@ -187,7 +187,7 @@ mod tests {
         fs::write(path.join("inside"), "x").unwrap();
         replace(&path, b"new").unwrap_err();
         assert!(path.join("inside").exists());
-        assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
+        assert_eq!(read_dir(root.path()).unwrap().count(), 1);
     }
 
     #[test]

@@ -11,7 +11,6 @@
 //! - `kind`: KMS's names for the keys of each algorithm.
 //! - `fault`: converts the errors of AWS to a [`KeyFault`].
 
-mod blocking;
 mod connect;
 mod credentials_cache;
 mod fault;
@@ -22,15 +21,18 @@ mod search;
 #[cfg(test)]
 mod tests;
 
+use std::future::Future;
+use std::panic::resume_unwind;
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use aws_sdk_kms::config::SharedHttpClient;
+use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::time::timeout;
 
 use super::{AwsKmsSource, KeyFault, Permit, Signatures, ToSign, WholeKey};
 use crate::types::{Algorithm, PublicKey};
-use blocking::Blocking;
 use connect::Connection;
 use credentials_cache::{CredentialsCache, Load};
 
@@ -231,5 +233,61 @@ impl AwsKms {
             hold.until <= Instant::now() || hold.credentials.is_some_and(|used| used != number)
         });
         self.hold.as_ref().map(|hold| hold.fault.clone())
+    }
+}
+
+/// Most threads for name lookups, so that a hanging resolver does not add more and more of them.
+const LOOKUP_THREADS: usize = 4;
+
+/// A runtime with one thread of its own.
+///
+/// A current-thread runtime would not run between two signatures. It would not notice that KMS has
+/// closed a connection, or that credentials expire.
+struct Blocking(Option<Runtime>, Handle);
+
+impl Blocking {
+    fn new() -> Result<Self, KeyFault> {
+        let runtime = Builder::new_multi_thread()
+            .worker_threads(1)
+            .max_blocking_threads(LOOKUP_THREADS)
+            .thread_name("awskms")
+            .enable_all()
+            .build()
+            .map_err(|error| KeyFault::Other(format!("cannot start a thread: {error}")))?;
+        let handle = runtime.handle().clone();
+        Ok(Self(Some(runtime), handle))
+    }
+
+    /// The handle for tasks that continue between calls.
+    const fn handle(&self) -> &Handle {
+        &self.1
+    }
+
+    /// Runs `future` to its end. The thread of a runtime may not block on another runtime, so a
+    /// helper thread does it there.
+    fn run<F>(&self, future: F) -> Result<F::Output, KeyFault>
+    where
+        F: Future + Send,
+        F::Output: Send,
+    {
+        let Self(_, handle) = self;
+        if Handle::try_current().is_err() {
+            return Ok(handle.block_on(future));
+        }
+        thread::scope(|scope| {
+            let helper = thread::Builder::new()
+                .spawn_scoped(scope, || handle.block_on(future))
+                .map_err(|error| KeyFault::Other(format!("cannot start a thread: {error}")))?;
+            Ok(helper.join().unwrap_or_else(|panic| resume_unwind(panic)))
+        })
+    }
+}
+
+impl Drop for Blocking {
+    fn drop(&mut self) {
+        // Do not wait for the thread: that would panic if the thread of a runtime drops the key.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
     }
 }

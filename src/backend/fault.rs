@@ -61,8 +61,6 @@ impl KeyFault {
         }
     }
 
-    /// Compares a key with the expected one, if that is known.
-    /// Fails with [`Self::WrongKey`] if it is another one.
     pub(super) fn check_key(expected: Option<&PublicKey>, found: &PublicKey) -> Result<(), Self> {
         match expected.filter(|expected| *expected != found) {
             Some(expected) => {

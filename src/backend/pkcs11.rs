@@ -9,8 +9,6 @@ mod fault;
 mod find;
 mod module;
 mod pin;
-mod point;
-mod refused;
 
 #[cfg(test)]
 mod tests;

@@ -2,22 +2,24 @@
 //!
 //! Everything is checked, and the key's backend asked for its public key, before a byte is written.
 
-mod join;
 mod key;
-mod members;
 mod plan;
 mod report;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use crate::config::{HostPort, PublicKeyText};
-use crate::home::Home;
-use crate::types::Threshold;
-
 use super::Failure;
 use super::address::host_port;
 use super::provision::{ChainArgs, NewCluster, check_alone, check_out, cosigners, write_alone};
+use crate::cli::add_chain::{TakenHome, add_to_all};
+use crate::cli::provision::{
+    are_here, key_heading, member_lines, next_steps, on_each_machine, start_lines, write_members,
+};
+use crate::config::{HostPort, PublicKeyText};
+use crate::home::Home;
+use crate::ops::GET_KEY;
+use crate::types::Threshold;
 use key::Paths;
 
 /// Make a home that signs with a whole key: a key file, a PKCS#11 token or AWS KMS; or members without a key
@@ -112,12 +114,12 @@ pub(super) fn run(
     args: &Args,
 ) -> Result<(), Failure> {
     let (Some(chain), Some(key)) = (&args.chain, &args.key) else {
-        return super::print(&members::run(args)?);
+        return super::print(&members_only(args)?);
     };
     let request = KeyRequest { chain, key, public_key: args.public_key.as_ref() };
     chain.check_validators()?;
     let report = if !args.join.is_empty() {
-        join::run(args, request)?
+        join(args, request)?
     } else if args.cosigners.is_empty() {
         alone(args, request, &home()?)?
     } else {
@@ -177,8 +179,57 @@ impl Args {
             .map_err(|why| Failure::usage(format!("{n} times --cosigner: {why}")))
     }
 
-    /// Where the homes of a cluster are written.
     fn out(&self) -> &Path {
         self.out.as_deref().unwrap_or(Path::new("shares"))
     }
+}
+
+/// `init --join`: one more whole key in the homes of a cluster, all at hand.
+fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
+    let mut warnings = Vec::new();
+    let source = request.key.source(Paths::AsGiven)?;
+    let homes = TakenHome::take_all(&args.join)?;
+    let key = request.new_key(&source, &mut warnings)?;
+    let whole = || Ok((key.listed(), BTreeMap::new()));
+    let home_lines = add_to_all(&homes, &key, None, &warnings, whole)?;
+    let steps = next_steps(&[
+        "Stop whatever has signed with this key until now, for good.".to_owned(),
+        "See that every node reaches the key: a key file with a relative path belongs into each home."
+            .to_owned(),
+        on_each_machine("--home HOME"),
+    ]);
+    let heading = key_heading(&key, true);
+    Ok(format!("{heading}{home_lines}{steps}The other chains of these homes are as before.\n"))
+}
+
+/// `init --members-only`: the members of a cluster that has no key yet.
+fn members_only(args: &Args) -> Result<String, Failure> {
+    args.majority()?;
+    let mut warnings = Vec::new();
+    let cosigners = cosigners(&args.cosigners, "both go down with it", &mut warnings)?;
+    let out = args.out();
+    check_out(out)?;
+    crate::cli::warn(&warnings);
+    let (list, _) = write_members(out, &cosigners, None)?;
+    let get_key = format!("When all run, give the cluster a key: {GET_KEY}.");
+    let steps = if are_here(&cosigners) {
+        let start = start_lines(out, &cosigners);
+        next_steps(&[format!("Start each in a terminal of its own:\n{start}"), get_key])
+    } else {
+        let (first, out) = (out.join("cosigner-1"), out.display());
+        next_steps(&[
+            format!(
+                "Copy each directory whole to its own machine, for example\n  \
+                 scp -rp {} HOST:/var/lib/cosigner\n\
+                 Then delete {out}/cosigner-* here: no home may run twice.",
+                first.display()
+            ),
+            on_each_machine("--home /var/lib/cosigner"),
+            get_key,
+        ])
+    };
+    Ok(format!(
+        "{}These members have no key yet, and sign nothing until they get one.\n{steps}",
+        member_lines(out, &list)
+    ))
 }

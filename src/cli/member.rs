@@ -109,7 +109,6 @@ fn new(home: &Home, address: &HostPort) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The identity of a member that has no list yet.
 fn new_identity(home: &Home) -> Result<Option<Identity>, Failure> {
     read_certificate_key(&home.member_key()).map_err(Failure::refused)
 }

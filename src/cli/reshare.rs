@@ -60,7 +60,6 @@ pub(super) struct Args {
     replace: Vec<(MemberId, Named)>,
 }
 
-/// A member of the list.
 #[derive(Clone, Debug)]
 enum Named {
     Id(MemberId),

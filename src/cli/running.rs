@@ -72,7 +72,6 @@ impl Running {
         ops::get(self.address, path).map_err(|why| self.no_answer(&why))
     }
 
-    /// `/status` as it comes.
     pub(super) fn text(&self) -> Result<String, Failure> {
         self.get("/status")
     }

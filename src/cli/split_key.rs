@@ -3,27 +3,31 @@
 //! Everything is checked and every signing set tried out before a byte is written; what is written
 //! gets its names at the end, or is removed again.
 
-mod join;
 mod members;
-mod plan;
 mod report;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::Write as _;
+use std::fs;
+use std::io::{self, Read as _, Write as _};
 use std::path::PathBuf;
 
 use clap::ArgGroup;
 use getrandom::SysRng;
-
-use crate::config::HostPort;
-use crate::frost::SigningShare;
-use crate::frost::deal::deal_among;
-use crate::types::{ClusterKey, MemberId, Threshold};
+use zeroize::Zeroizing;
 
 use super::Failure;
 use super::address::host_port;
 use super::provision::{ChainArgs, NewCluster, NewKey, check_out, cosigners};
 use super::share::PassphraseArgs;
+use crate::access::exposed;
+use crate::backend::KeyFile;
+use crate::cli::add_chain::{TakenHome, add_to_all};
+use crate::cli::provision::{key_heading, next_steps, on_each_machine};
+use crate::config::{HostPort, KeySource};
+use crate::frost::SigningShare;
+use crate::frost::deal::deal_among;
+use crate::types::{ClusterKey, MemberId, Threshold};
+use report::tolerance;
 
 /// Split a validator's key among cosigners
 ///
@@ -92,7 +96,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
     let report = match &args.members {
         Some(list) => members::run(args, list)?,
         None if args.join.is_empty() => new_homes(args)?,
-        None => join::run(args)?,
+        None => join(args)?,
     };
     super::print(&report)
 }
@@ -100,7 +104,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
 fn new_homes(args: &Args) -> Result<String, Failure> {
     let mut warnings = Vec::new();
     let n = args.cosigners.len();
-    let threshold = plan::threshold(args, n, &format!("with {n} times --cosigner"))?;
+    let threshold = threshold(args, n, &format!("with {n} times --cosigner"))?;
     if n == 1 {
         return Err(Failure::usage(
             "one --cosigner would hold the whole key; name at least two, three for a key that survives the loss of one. \
@@ -110,7 +114,7 @@ fn new_homes(args: &Args) -> Result<String, Failure> {
     let both = "whoever breaks in there has both shares";
     let cosigners = cosigners(&args.cosigners, both, &mut warnings)?;
     check_out(&args.out)?;
-    let (key, seed) = plan::key(args, &mut warnings)?;
+    let (key, seed) = read_key(args, &mut warnings)?;
     super::warn(&warnings);
     let members = cosigners.iter().map(|cosigner| cosigner.id).collect();
     let (listed, shares) = deal_and_prove(&key, &seed, threshold, &members)?;
@@ -128,7 +132,7 @@ fn deal_and_prove(
     members: &BTreeSet<MemberId>,
 ) -> Result<(ClusterKey, BTreeMap<MemberId, SigningShare>), Failure> {
     let dealt = deal_among(seed, threshold, members, &mut SysRng).map_err(Failure::failed)?;
-    let mut err = std::io::stderr().lock();
+    let mut err = io::stderr().lock();
     let mut shown = 0;
     // Progress that cannot be shown is no reason to stop.
     let proof = dealt.prove(|done, all| {
@@ -143,4 +147,71 @@ fn deal_and_prove(
     let verifying_shares = verifying_shares.map(|(id, share)| (*id, share.to_bytes())).collect();
     let listed = ClusterKey { threshold: Some(threshold), verifying_shares, ..key.listed() };
     Ok((listed, dealt.shares))
+}
+
+/// `split-key --join`: one more chain in the homes of a cluster, all at hand.
+fn join(args: &Args) -> Result<String, Failure> {
+    let mut warnings = Vec::new();
+    let (key, seed) = read_key(args, &mut warnings)?;
+    let homes = TakenHome::take_all(&args.join)?;
+    let members: BTreeSet<MemberId> =
+        homes.first().map(|home| home.list.members().keys().copied().collect()).unwrap_or_default();
+    let n = members.len();
+    let threshold = threshold(args, n, &format!("in a cluster of {n} members"))?;
+    let deal = || deal_and_prove(&key, &seed, threshold, &members);
+    let home_lines = add_to_all(&homes, &key, Some(threshold), &warnings, deal)?;
+    let signed = match key.record.mark() {
+        Some(_) => "It must not sign from the moment its state file was taken on.",
+        None => "It must not have signed anything for this chain.",
+    };
+    let validators = match args.chain.validators.as_slice() {
+        [] => "Add a [[validator]] to the cosigner.toml of each, see the comment there.",
+        _ => "The validators are at the end of each cosigner.toml.",
+    };
+    let steps = next_steps(&[
+        format!("Stop the validator that has used this key. {signed}"),
+        validators.to_owned(),
+        on_each_machine("--home HOME"),
+        "Set priv_validator_laddr in the validator's config.toml, and start it.".to_owned(),
+        "Keep one copy of the key file offline, and remove it from the validator and from here."
+            .to_owned(),
+    ]);
+    Ok(format!(
+        "{}threshold   {}\n{home_lines}{steps}\
+         The other chains of these homes are as before. Back up keys/ of each home anew.\n",
+        key_heading(&key, true),
+        tolerance(threshold)
+    ))
+}
+
+/// No key file is as long as this, in bytes.
+const LONGEST_FILE: usize = 64 << 10;
+
+/// `--threshold` among `n` cosigners; `among` says in a message which.
+fn threshold(args: &Args, n: usize, among: &str) -> Result<Threshold, Failure> {
+    let t = args.threshold;
+    Threshold::new(t, u16::try_from(n).unwrap_or(u16::MAX))
+        .map_err(|why| Failure::usage(format!("--threshold {t} {among}: {why}")))
+}
+
+fn read_key<'a>(
+    args: &'a Args,
+    warnings: &mut Vec<String>,
+) -> Result<(NewKey<'a>, Zeroizing<[u8; 32]>), Failure> {
+    let shown = args.key_file.display();
+    let failed =
+        |why: io::Error| Failure::usage(format!("--key-file {shown}: cannot be read: {why}"));
+    let file = fs::File::open(&args.key_file).map_err(failed)?;
+    if let Some(mode) = exposed(&file).map_err(failed)? {
+        warnings.push(format!(
+            "{shown} has mode {mode:04o}: others on this machine may have read the key"
+        ));
+    }
+    // With more capacity than can be read: growing would leave copies behind.
+    let mut content = Zeroizing::new(Vec::with_capacity(LONGEST_FILE + 1));
+    // A file that is longer is cut off, and will not parse.
+    file.take(LONGEST_FILE as u64).read_to_end(&mut content).map_err(failed)?;
+    let KeyFile { seed, public_key } = KeyFile::parse(&content)
+        .map_err(|why| Failure::usage(format!("--key-file {shown}: {why}")))?;
+    Ok((args.chain.begin(public_key, KeySource::Threshold)?, seed))
 }

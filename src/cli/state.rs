@@ -1,7 +1,6 @@
 //! `state show`, `state init`, and the other commands on watermarks, a file each.
 
 mod ceiling;
-mod confirm;
 mod export;
 mod import;
 mod raise;
@@ -10,8 +9,12 @@ mod reset;
 mod trust_disk;
 
 use std::collections::BTreeMap;
+use std::fmt::Arguments;
+use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::time::SystemTime;
 
+use super::Failure;
+use super::address::{chain_id, unknown_chain, which_chain};
 use crate::home::{Home, LoadError, TakenState, consensus_keys, take_state};
 use crate::node::{
     NodeError, above_lone_writes, check_lone_disk, note_older_disk, renew_lone_disk,
@@ -22,9 +25,6 @@ use crate::types::{
 };
 use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile};
 
-use super::Failure;
-use super::address::{chain_id, unknown_chain, which_chain};
-pub(super) use confirm::confirm;
 pub(super) use export::{hand_over, is_current, signed_elsewhere};
 pub(super) use import::read_state_file;
 
@@ -313,5 +313,28 @@ pub(super) fn height(text: &str) -> Result<Height, String> {
             "a height is a number from 1 to {}, in digits alone; a key that never signed has --never-signed",
             i64::MAX
         )),
+    }
+}
+
+/// What is read of an answer; no chain id is longer.
+const LONGEST_ANSWER_BYTES: u64 = 256;
+
+/// Says what will happen, and reads a line of standard input, which must be the word. Nothing happens if nobody can read that.
+pub(in crate::cli) fn confirm(what: Arguments<'_>, expected: &str) -> Result<(), Failure> {
+    io::stderr().write_fmt(what).map_err(|why| {
+        Failure::failed(format!("standard error cannot be written: {why}; nothing was changed"))
+    })?;
+    let mut answer = Vec::new();
+    let mut input = io::stdin().lock().take(LONGEST_ANSWER_BYTES);
+    input.read_until(b'\n', &mut answer).map_err(|why| {
+        Failure::failed(format!("standard input cannot be read: {why}; nothing was changed"))
+    })?;
+    let typed = answer.strip_suffix(b"\n").unwrap_or(&answer);
+    if typed.strip_suffix(b"\r").unwrap_or(typed) == expected.as_bytes() {
+        Ok(())
+    } else {
+        // Without an answer, the prompt's line has not ended.
+        crate::cli::note(format_args!(""));
+        Err(Failure::refused(format!("what was typed is not {expected}; nothing was changed")))
     }
 }

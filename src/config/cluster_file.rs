@@ -60,7 +60,6 @@ const fn first() -> u32 {
     1
 }
 
-/// Reads the text of a member list; `file` is for the errors.
 pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
     let raw: File =
         toml::from_str(text).map_err(|error| ConfigError::from_toml(file, text, &error))?;

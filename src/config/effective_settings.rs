@@ -19,7 +19,6 @@ pub struct EffectiveSetting {
 }
 
 /// Every setting as it is in force, in the order of the tables in `text`, which is what `file` says.
-/// Fails if it is no TOML.
 pub fn effective_settings(
     settings: &Settings,
     text: &str,

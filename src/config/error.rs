@@ -41,7 +41,6 @@ impl ConfigError {
         Self::Text { file: file.to_owned(), line, message }
     }
 
-    /// Makes an I/O error one that names the file.
     pub(crate) fn from_io(file: &Path, source: std::io::Error) -> Self {
         if source.kind() == std::io::ErrorKind::NotFound {
             return Self::Missing { file: file.to_owned() };

@@ -70,7 +70,6 @@ const CHAIN_DEFAULTS: &str = "\
 pub struct NewHome {
     /// The node among the others; `None` if it signs alone.
     pub node: Option<NewNode>,
-    /// What it binds for health and status.
     pub ops_listen: SocketAddr,
     /// The chain that it signs for; `None` for a member of a cluster that has no key yet.
     pub chain: Option<NewChain>,
@@ -91,7 +90,6 @@ pub struct NewChain {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NewNode {
     pub id: MemberId,
-    /// What it binds for the other cosigners.
     pub listen: SocketAddr,
 }
 

@@ -53,7 +53,6 @@ pub struct Settings {
 #[derive(Clone, Debug)]
 pub struct NodeSettings {
     pub id: MemberId,
-    /// What it binds for the other cosigners.
     pub listen: SocketAddr,
     /// Members that moved since `cluster.toml` was written.
     pub addresses: BTreeMap<MemberId, HostPort>,
@@ -204,7 +203,6 @@ impl Settings {
     }
 
     /// Lays flags and variables over what the file says.
-    /// Fails if they do not fit.
     pub fn lay_over(&mut self, overrides: &Overrides, root: &Path) -> Result<(), ConfigError> {
         if let Some(ops) = overrides.ops_listen {
             self.ops_listen = ops.0;

@@ -93,7 +93,6 @@ impl SplitKey {
     }
 
     /// As the member list has it.
-    /// Fails if it is not a key.
     pub fn listed(self, chain: &ChainId, generation: u32) -> Result<ClusterKey, CustodyError> {
         let malformed = |_: Vec<u8>| CustodyError::DifferentDealings;
         let mut verifying_shares = BTreeMap::new();

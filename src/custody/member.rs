@@ -246,7 +246,6 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
     /// The operator of this member wants other holders, or another threshold. Returns what he wants in numbers: in the
     /// middle of a change the same words would mean something else.
-    /// Fails if there are no such holders.
     pub async fn agree(&self, chain: &ChainId, wish: &Wish) -> Result<Wish, CustodyError> {
         let local = self.look(chain).await?;
         let mut wish = wish.clone();

@@ -76,7 +76,6 @@ pub fn reach_members(
 
 /// The other members that do not accept this identity as that of `me`, or do not answer, each with the reason. Asks as
 /// [`reach_members`] does, but with a certificate that is not in use yet: that disturbs no running node.
-/// Fails if nobody can be asked.
 pub fn refusing_members(
     cluster: &Cluster,
     me: MemberId,

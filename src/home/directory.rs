@@ -120,7 +120,6 @@ impl Home {
         self.state().join("watermarks")
     }
 
-    /// The database of Raft and of incarnations.
     pub fn state_db(&self) -> PathBuf {
         self.state().join("db")
     }

@@ -231,7 +231,6 @@ pub fn check_owner(
     Ok(())
 }
 
-/// Adds this node's incarnation to a batch.
 pub fn put_incarnation(batch: Batch, incarnation: Incarnation) -> Batch {
     batch.put(NAMESPACE, OWN, &encode(incarnation))
 }

@@ -40,7 +40,6 @@ pub struct KnownShares {
     pub unsettled: Option<BTreeSet<MemberId>>,
 }
 
-/// The generation of a split key that a member list has.
 pub fn generation_of(cluster: &Cluster, chain: &ChainId) -> Option<Generation> {
     let key = cluster.keys().get(chain).filter(|key| key.threshold.is_some())?;
     Some(Generation { number: key.generation, setup: cluster.key_hash(chain)? })
@@ -97,7 +96,6 @@ impl RunningHome {
     }
 
     /// Takes that over for a chain that was added to `cosigner.toml` with its first share.
-    /// Fails if the file could not be read with it, or written.
     pub fn take_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), String> {
         let path = self.home.cosigner_toml();
         let present = read_text(&path).map_err(text)?;
@@ -125,7 +123,6 @@ impl KeyShares<'_> {
     }
 
     /// The shares of a chain's key; `None` if other members have it.
-    /// Fails if there are none, or the home cannot be read.
     pub fn present(&self, chain: &ChainId) -> Result<Option<PresentShares>, String> {
         let cluster = self.home.cluster().map_err(text)?;
         let listed = cluster.keys().get(chain);
@@ -152,7 +149,6 @@ impl KeyShares<'_> {
 
     /// Stores a share of one more generation beside the others. Of a key that is new here, the watermark comes first:
     /// nothing up to `last_signed` is signed with it.
-    /// Fails if the share does not fit, or the disk refuses.
     pub fn hold(
         &self,
         key: ClusterKey,
@@ -246,7 +242,6 @@ impl KeyShares<'_> {
 
     /// Members join or leave: writes the next edition of the list, and seals the shares to it. Returns the list with the
     /// addresses that this member uses.
-    /// Fails if that cannot be, or the disk refuses.
     pub fn change_members(&self, change: &MemberChange) -> Result<Cluster, String> {
         let cluster = self.home.cluster().map_err(text)?;
         let settings = self.home.settings(&Overrides::default()).map_err(text)?;

@@ -80,7 +80,6 @@ pub struct Membership {
     pub renewed: Option<Identity>,
     /// What it accepts as the others' certificates.
     pub certificates: Certificates,
-    /// What this node binds for the others.
     pub listen: SocketAddr,
     pub state: Store,
     /// The incarnations of this disk and of others', as they were recorded last.

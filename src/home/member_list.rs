@@ -35,7 +35,6 @@ pub struct NewMember {
 impl MemberChange {
     /// The next edition of a list, for member `me`; `None` if the list has all that join and none that leave. `known` are the
     /// certificates that the members of the list have, and had.
-    /// Fails with a sentence that says why this cannot be.
     pub fn apply(
         &self,
         list: &Cluster,
@@ -121,7 +120,6 @@ pub fn without_ended_whole_keys(home: &Home, list: &Cluster) -> Cluster {
 }
 
 /// The next edition of the list, without the key of a chain that has ended.
-/// Fails with a sentence that says why it cannot go.
 pub fn list_without_key(home: &Home, list: Cluster, chain: &ChainId) -> Result<Cluster, String> {
     let key =
         list.keys().get(chain).ok_or_else(|| format!("the list has no key of chain {chain}"))?;
@@ -169,7 +167,6 @@ pub(super) fn write_member_list(
 
 /// Changes the list of a home that no process uses. What is stored of members that have left goes: their numbers may be
 /// given to others.
-/// Fails if that cannot be, or the disk refuses.
 pub fn change_member_list(
     home: &Home,
     _lock: &HomeLock,

@@ -14,7 +14,6 @@ const WHAT: &str = "identity (CometBFT's node_key.json, cosmos/kms's identity.js
 /// No identity file is as long as this, in bytes.
 const LONGEST_FILE: usize = 4 << 10;
 
-/// Why there is no identity towards `noise://` validators.
 #[derive(Debug, thiserror::Error)]
 pub enum NoiseIdentityError {
     /// No such file, and a validator that needs it.

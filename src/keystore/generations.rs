@@ -77,7 +77,6 @@ impl Keystore {
 
     /// All generations of the chain's key in this list that were stored beside others; of any key if the list has none.
     /// Empty if it was never renewed, or if that is finished.
-    /// Fails if one is damaged or cannot be read.
     pub fn generations(
         &self,
         cluster: &Cluster,
@@ -170,7 +169,6 @@ impl Keystore {
     }
 
     /// Only the share of the generation in `cluster` remains, and later ones of the same key.
-    /// Fails if there is none, or the disk refuses.
     pub fn forget_earlier(&self, cluster: &Cluster, chain: &ChainId) -> Result<(), KeystoreError> {
         let present = self.held(cluster, chain)?;
         let sealed = super::sealed(self.me(), cluster, chain, &present.share)?;

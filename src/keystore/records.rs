@@ -20,7 +20,6 @@ pub(super) struct Records {
     cipher: Option<RecordCipher>,
 }
 
-/// A value with its namespace and name.
 #[derive(PartialEq, Eq)]
 pub(super) struct Record {
     pub(super) namespace: String,
@@ -87,7 +86,6 @@ impl Records {
         alike.map(|(name, stored)| self.opened(namespace, &name, stored)).collect()
     }
 
-    /// The batch, with a key's value set in it.
     pub(super) fn put(
         &self,
         batch: Batch,

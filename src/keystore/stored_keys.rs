@@ -23,8 +23,6 @@ pub struct StoredKeys {
 }
 
 impl StoredKeys {
-    /// Opens the database of `keys/`.
-    /// Fails if it is missing, damaged, in use or readable by others.
     pub fn open(path: &Path) -> Result<Self, KeystoreError> {
         let store = Store::open(path)
             .map_err(|source| KeystoreError::Open { path: path.to_owned(), source })?;
@@ -32,7 +30,6 @@ impl StoredKeys {
         Ok(Self { path: path.to_owned(), store, head })
     }
 
-    /// Whether it takes a secret to read it.
     pub const fn is_encrypted(&self) -> bool {
         self.head.is_some()
     }

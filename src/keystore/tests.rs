@@ -1,6 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
+use crate::types::CertificatePin;
 use crate::types::Member;
 
 pub(super) fn id(number: u64) -> MemberId {
@@ -64,7 +65,6 @@ fn assert_names(kept: &Kept, cluster: &Cluster, difference: &str) {
 fn gives_back_what_was_kept() {
     let kept = keystore();
     assert_eq!(kept.store.me(), id(2));
-    assert_eq!(kept.store.pin(), Some(CertificatePin([2; 32])));
     assert_eq!(kept.store.identity().unwrap().as_slice(), b"secret");
     let keys = kept.store.keys(&cluster(), [&chain()]).unwrap();
     let held = &keys[&chain()];

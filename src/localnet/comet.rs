@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::ops;
 
-use super::block::Row;
+use super::Row;
 use super::process::{complete, ended, failed, last_lines, start, temporary, wait_for};
 use super::throwaway::free_address;
 use super::{CHAIN, PATIENCE};

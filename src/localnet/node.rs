@@ -92,7 +92,6 @@ pub struct Asked {
 impl Node {
     /// Listens on `tcp://host:port` (port 0: any), `unix://path` (a stale socket file is removed) or
     /// `noise://signer@ip:port`.
-    /// Fails if the address is of another form or cannot be listened on.
     pub async fn listen(address: &str, chain: &str) -> std::io::Result<Self> {
         let bound = Bound::bind(address).await?;
         let last_exchange = Instant::now();

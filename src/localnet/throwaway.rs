@@ -15,7 +15,6 @@ use crate::fs::write_new;
 use crate::types::{Algorithm, PublicKey};
 
 /// Writes a fresh Ed25519 key file (0600), which must not be there yet.
-/// Fails if there are no random bytes or the file cannot be written.
 pub fn write_throwaway_key(path: &Path) -> io::Result<PublicKey> {
     let mut seed = [0; 32];
     getrandom::fill(&mut seed).map_err(io::Error::other)?;
@@ -39,7 +38,6 @@ const COUNT: u16 = 20_000;
 static NEXT: AtomicU16 = AtomicU16::new(0);
 
 /// A port that nobody listens on now, and that this process has not given out before.
-/// Fails if all are taken.
 pub fn free_port() -> io::Result<u16> {
     // Processes that run side by side begin at different places.
     let base = (std::process::id() % 400) as u16 * 50;

@@ -42,7 +42,6 @@ impl BlockCheck {
         lock(&self.found).status.clone()
     }
 
-    /// How many blocks this node has compared, by what they have.
     pub(super) fn counts(&self) -> BTreeMap<InBlock, u64> {
         lock(&self.found).counts.clone()
     }

@@ -29,7 +29,6 @@ pub enum CertificateChange {
 
 impl CertificateChange {
     /// Makes the change. Returns whether it makes a difference.
-    /// Fails with a sentence that says why it cannot be made.
     pub fn apply(&self, certificates: &mut Certificates) -> Result<bool, String> {
         let changed = match *self {
             Self::Accept { member, certificate } => certificates.accept(member, certificate),

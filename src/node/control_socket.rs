@@ -2,7 +2,6 @@
 //! home's own user may open it, and no command makes a cosigner sign.
 
 mod line;
-mod near;
 #[cfg(test)]
 mod tests;
 
@@ -22,8 +21,8 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
+use self::line::Near;
 use self::line::{ANSWERING, MOST_BYTES, to_line};
-use self::near::Near;
 use super::certificate_keeper::CertificateKeeper;
 use super::drain::{give_up_leadership, obstacle, with_findings};
 use super::member_keeper::MemberKeeper;

@@ -26,7 +26,6 @@ const MOST: usize = 64;
 /// The height, round and step of the newest signature of a chain that Raft has replicated.
 pub(super) type Newest = Box<dyn Fn(&ChainId) -> Option<Hrs> + Send>;
 
-/// Work that was deferred until the engine is idle.
 pub(super) struct DeferredWork {
     replies: Vec<(Conclusion, Instant)>,
     raw_replies: Vec<(RawReply, Instant)>,

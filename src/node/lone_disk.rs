@@ -120,7 +120,6 @@ pub fn record_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Res
 }
 
 /// The same for a disk that was current before the command: its files are written above every copy from before, as by a start.
-/// Fails with [`NodeError`] as for [`record_lone_disk`], or if a file cannot be written.
 pub fn renew_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Result<(), NodeError> {
     for (chain, key) in ids(keys) {
         match WatermarkFile::read(&home.watermarks(), &chain, &key) {

@@ -1,5 +1,6 @@
 //! The thread of the signing engine: its runtime, its connections, and its end.
 
+use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -12,15 +13,18 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::JoinSet;
 use tracing::error;
 
+use super::chains::KeyFacts;
 use super::engine_thread::EngineThread;
 use super::error::NodeError;
 use super::event::{Ending, Event};
 use super::raft_transport::Incoming;
-use super::signer::Signer;
 use crate::config::ValidatorSettings;
 use crate::peer::{self, Setup};
 use crate::privval::noise::Identity;
-use crate::validator::{self, Control};
+use crate::privval::{Dialect, RawMessage, SignRequest};
+use crate::signing::{Input, RawVerdict, Verdict};
+use crate::types::{ChainId, PublicKey};
+use crate::validator::{self, Control, Sign};
 
 pub(super) struct EngineParts {
     pub(super) thread: EngineThread,
@@ -118,4 +122,42 @@ pub(super) async fn run_until_error<E: Display>(
 pub(super) async fn stopped(mut stop: watch::Receiver<bool>) {
     // A dropped sender also means stop.
     let _ = stop.wait_for(|stop| *stop).await;
+}
+
+/// Passes the requests of the validators' connections to the signing engine.
+const STOPPING: &str = "this cosigner is stopping";
+
+/// Hands requests to the engine and waits for the verdict.
+#[derive(Clone)]
+pub(super) struct Signer {
+    pub(super) events: UnboundedSender<Event>,
+    pub(super) chains: Arc<BTreeMap<ChainId, KeyFacts>>,
+}
+
+impl Sign for Signer {
+    fn public_key(&self, chain: &str) -> Option<PublicKey> {
+        Some(self.chains.get(&ChainId::new(chain).ok()?)?.public_key.clone())
+    }
+
+    fn dialect(&self, chain: &ChainId) -> Dialect {
+        self.chains.get(chain).map(|facts| facts.dialect).unwrap_or_default()
+    }
+
+    fn misfit(&self, chain: &ChainId, why: Option<String>) {
+        // The receiver is gone if this cosigner is stopping.
+        let _ = self.events.send(Event::Input(Input::Misfit { chain: chain.clone(), why }));
+    }
+
+    async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
+        let (reply, verdict) = oneshot::channel();
+        // If nobody takes the event, nobody replies either.
+        let _ = self.events.send(Event::Sign(chain, request, reply));
+        verdict.await.unwrap_or_else(|_| Verdict::NotNow(STOPPING.to_owned()))
+    }
+
+    async fn sign_raw(&self, chain: ChainId, message: RawMessage) -> RawVerdict {
+        let (reply, verdict) = oneshot::channel();
+        let _ = self.events.send(Event::SignRaw(chain, message, reply));
+        verdict.await.unwrap_or_else(|_| RawVerdict::NotNow(STOPPING.to_owned()))
+    }
 }

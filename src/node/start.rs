@@ -41,7 +41,7 @@ use super::raft_transport::Incoming;
 use super::service::RunningService;
 use super::share_calls::{OtherMembers, ShareCalls};
 use super::share_maker::{HomeVault, ShareMaker, others_of};
-use super::signer::Signer;
+use super::signing_thread::Signer;
 use super::signing_thread::{EngineParts, Network, spawn_signing, stopped};
 use super::startup_check::{Found, hand_over, next_incarnation};
 use super::status_source::StatusSource;
@@ -71,7 +71,6 @@ const FINISHING: Duration = Duration::from_secs(3);
 const LOOK_AT_DISK: Duration = Duration::from_secs(5);
 
 /// Runs a node until SIGTERM, SIGINT or `cosigner drain`.
-/// Fails if it cannot start, or a part of it ends by itself.
 pub fn run(loaded: Loaded) -> Result<(), NodeError> {
     let background = Builder::new_multi_thread()
         .worker_threads(1)

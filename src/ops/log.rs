@@ -29,7 +29,6 @@ pub enum LogError {
 }
 
 /// Starts logging. `directives` is a level, or levels per module (`info,cosigner::peer=debug`).
-/// Fails if the directives are invalid, or the system starts no thread.
 pub fn init_log(directives: &str, style: LogStyle) -> Result<(), LogError> {
     let filter = EnvFilter::builder().parse(format!("{LIBRARIES},{directives}"))?;
     let log = log_queue()?;

@@ -243,7 +243,6 @@ pub struct WatermarkStatus {
     pub step: u8,
 }
 
-/// The last signature given to a validator of this node.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastSigned {
     pub height: i64,
@@ -271,7 +270,6 @@ pub struct LastDenied {
     pub at: u64,
 }
 
-/// The last request of a validator of this node that failed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct LastFailed {
     /// The reason, with what to do if an action is needed.

@@ -212,7 +212,6 @@ impl Link {
         let _ = stops.reader.send(ending.clone());
     }
 
-    /// Reads until the stream or the link ends.
     pub(super) async fn read(
         &self,
         inbound: &mut Streaming<Envelope>,

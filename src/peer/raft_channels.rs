@@ -67,7 +67,6 @@ pub enum RaftCallError {
 
 impl RaftChannels {
     /// Prepares the channels. The first call to a member connects to it.
-    /// Fails if the parts of the setup contradict each other.
     pub fn new(setup: Arc<Setup>) -> Result<Self, SetupError> {
         setup.check()?;
         Ok(Self { setup, clients: Arc::default() })
@@ -78,7 +77,6 @@ impl RaftChannels {
         cluster.members().keys().copied().filter(|member| *member != self.setup.me).collect()
     }
 
-    /// Calls one member and waits for its answer until the deadline.
     pub async fn call(
         &self,
         to: MemberId,
@@ -89,7 +87,6 @@ impl RaftChannels {
         answer(to, deadline, client.raft(request)).await.map(Vec::from)
     }
 
-    /// Asks one member what it remembers of its newest votes.
     pub async fn remembered(
         &self,
         to: MemberId,
@@ -100,7 +97,6 @@ impl RaftChannels {
         answer(to, deadline, client.history(request)).await.map(Vec::from)
     }
 
-    /// Asks one member to do its step of making shares.
     pub async fn make_shares(
         &self,
         to: MemberId,

@@ -25,7 +25,6 @@ const CONNECTIONS: usize = 8;
 /// Two machines with one home may push each other out several times a second.
 const LOG_EVERY: Duration = Duration::from_secs(60);
 
-/// The members that connect to this one.
 #[derive(Default)]
 pub(super) struct Registry {
     state: Mutex<State>,

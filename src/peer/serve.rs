@@ -44,7 +44,6 @@ pub enum ServeError {
 
 /// Serves the other members until the shutdown resolves. Then every link is reported as down and
 /// every connection aborted.
-/// Fails if the parts of the setup contradict each other, or the service ends by itself.
 pub async fn serve<H: RaftHandler>(
     listener: TcpListener,
     setup: Arc<Setup>,

@@ -131,7 +131,6 @@ pub(crate) fn server_config(
     Ok(Arc::new(config))
 }
 
-/// The client's side of connections to one member.
 pub(crate) fn client_config(
     identity: &Identity,
     server: MemberId,

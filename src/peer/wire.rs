@@ -47,7 +47,6 @@ pub const MAX_KNOWN_WATERMARKS: usize = 4096;
 const MAX_INCARNATION_SIGNATURE_BYTES: usize = 64;
 /// Longest signature, in bytes. The longest that a validator accepts is far shorter.
 const MAX_SIGNATURE_BYTES: usize = 4096;
-/// Longest name of a software version, in bytes.
 const MAX_SOFTWARE_BYTES: usize = 64;
 const MAX_REASON_BYTES: usize = 1024;
 
@@ -105,7 +104,6 @@ pub enum WireError {
     Timestamp(#[from] TimestampError),
 }
 
-/// Encodes a message. Also returns its encoded length in bytes.
 pub(super) fn encode(message: Message) -> Result<(Envelope, usize), WireError> {
     let envelope = Envelope { body: Some(encode::body(message)?) };
     let found = envelope.encoded_len();

@@ -62,9 +62,6 @@ impl<R: AsyncRead + Unpin> MessageReader<R> {
 
     /// The next message without its length, or `None` if the stream ended between messages.
     /// A call that is dropped loses nothing: what has come stays here.
-    ///
-    /// # Errors
-    /// [`FramingError`].
     pub async fn read(&mut self) -> Result<Option<Vec<u8>>, FramingError> {
         loop {
             if let Some(message) = self.take()? {

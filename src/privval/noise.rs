@@ -94,9 +94,6 @@ pub struct Greeted<R, W> {
 
 /// Sends an ephemeral key at once, then waits for an answer to begin, for ever: a validator serves one
 /// signer at a time and leaves others waiting in its backlog, where one that gives up costs it 5 s.
-///
-/// # Errors
-/// [`NoiseError`].
 pub async fn greet<R, W>(reader: R, mut writer: W) -> Result<Greeted<R, W>, NoiseError>
 where
     R: AsyncRead + Unpin,
@@ -134,9 +131,6 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Greeted<R, W> {
 
 /// The validator's side: answers a signer that begins, and says who it is. Whether that one is wanted is for
 /// the caller to decide, by closing.
-///
-/// # Errors
-/// [`NoiseError`].
 pub async fn accept<R, W>(
     reader: R,
     mut writer: W,

@@ -85,9 +85,6 @@ pub struct Exchanged<R, W> {
 /// Sends an ephemeral key at once, then waits for the peer's, for ever: a validator serves one signer
 /// at a time and leaves others waiting in its backlog, where one that gives up costs it 5 s. Only once
 /// the first byte has come is there a deadline.
-///
-/// # Errors
-/// [`SecretConnectionError`].
 pub async fn exchange_keys<R, W>(
     reader: R,
     mut writer: W,
@@ -126,9 +123,6 @@ async fn read_ephemeral<R: AsyncRead + Unpin>(
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Exchanged<R, W> {
     /// Proves our identity and has the peer prove its own. A live peer answers within a round trip, so
     /// give this a deadline.
-    ///
-    /// # Errors
-    /// [`SecretConnectionError`].
     pub async fn authenticate(
         self,
         identity: &SigningKey,
@@ -184,9 +178,6 @@ fn verify_identity(
 
 /// [`exchange_keys`] and [`Exchanged::authenticate`] in one: what is read and written from here on is
 /// encrypted, and the peer holds the key that is returned. Has no deadline.
-///
-/// # Errors
-/// [`SecretConnectionError`].
 pub async fn handshake<R, W>(
     reader: R,
     writer: W,

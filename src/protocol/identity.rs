@@ -35,7 +35,6 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Generates a new identity from the randomness of the system.
     pub fn generate() -> Result<Self, IdentityError> {
         let key = KeyPair::generate_for(&PKCS_ED25519)?;
         let mut params = CertificateParams::default();
@@ -57,7 +56,6 @@ impl Identity {
         Ok(Self { certificate, key, certified })
     }
 
-    /// The pin by which the other members recognise the certificate.
     pub fn pin(&self) -> CertificatePin {
         pin_of(&self.certificate)
     }
@@ -93,7 +91,6 @@ impl Identity {
     }
 
     /// Signs with the certificate's key.
-    /// Fails if rustls cannot use the key.
     pub(super) fn sign(&self, message: &[u8]) -> Result<Vec<u8>, rustls::Error> {
         let unusable = || rustls::Error::General("the identity is not an Ed25519 key".to_owned());
         let schemes = [SignatureScheme::ED25519];

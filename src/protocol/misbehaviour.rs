@@ -37,7 +37,6 @@ pub enum Misbehaviour {
     MalformedMessage,
     /// An incarnation without a valid signature of its member.
     ForgedIncarnation,
-    /// The member does not read the messages sent to it.
     NotReading,
     /// The member keeps reconnecting.
     Reconnects,

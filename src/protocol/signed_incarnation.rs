@@ -11,7 +11,6 @@ use crate::types::{CertificatePin, Incarnation, MemberId};
 /// Prefix of the signed message. No message that TLS signs begins with it.
 const CONTEXT: &[u8] = b"cosigner: an incarnation of a member\0";
 
-/// Greatest length of a certificate of a member, in bytes.
 pub const MAX_CERTIFICATE_BYTES: usize = 1024;
 
 /// An incarnation with the signature of its member. Only the key of that member creates one, or
@@ -49,7 +48,6 @@ pub enum SignedIncarnationError {
 
 impl SignedIncarnation {
     /// Signs an incarnation with the identity of its member.
-    /// Fails if the identity cannot sign.
     pub fn begin(
         identity: &Identity,
         member: MemberId,

@@ -93,7 +93,6 @@ impl RaftStatus {
     }
 }
 
-/// The member behind an openraft node id.
 pub(super) fn member(id: u64) -> Option<MemberId> {
     RaftId::from_number(id).ok().map(RaftId::member)
 }

@@ -66,7 +66,6 @@ impl Applied {
 }
 
 impl View {
-    /// The newest settled signature of a chain's key.
     pub(super) fn settled(&self, chain: &ChainId, key: &KeyId) -> Option<Settled> {
         let applied = self.0.read().unwrap_or_else(PoisonError::into_inner);
         applied.newest.get(&(chain.clone(), *key)).map(|(_, settled)| settled.clone())

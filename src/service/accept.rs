@@ -46,7 +46,6 @@ pub struct Serving {
 }
 
 /// Serves until the shutdown resolves, then finishes the calls in progress.
-/// Fails if the certificate cannot be used, or tonic fails.
 pub async fn serve(
     serving: Serving,
     shutdown: impl Future<Output = ()> + Send + 'static,

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::sync::mpsc::{SyncSender, TrySendError};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use tokio::sync::oneshot;
 
 use super::callers::Callers;
-use super::job::Job;
 use crate::backend::{KeyFault, NotForService, OpenError};
 use crate::types::{Algorithm, CertificatePin, PublicKey};
 
@@ -193,6 +195,26 @@ impl Entry {
 /// Every statement leaves valid data behind these locks, so a poisoned one can be used.
 fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// A request to a key's thread, and the reasons for its failure.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) payload: Vec<u8>,
+    /// The caller stops waiting at this time.
+    pub(super) deadline: Instant,
+    pub(super) reply: oneshot::Sender<Result<Vec<u8>, Failure>>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) enum Failure {
+    /// The key cannot be used, because of its backend or because a chain uses it.
+    Key(Trouble),
+    /// The payload is longer than this key can sign.
+    TooLong {
+        limit: usize,
+    },
+    Payload(String),
 }
 
 #[cfg(test)]

@@ -102,7 +102,6 @@ pub struct Coordinator {
     last_session: u64,
     sent: VecDeque<(SessionId, BTreeMap<MemberId, Instant>)>,
     raw: RawQueue,
-    /// Limits how often a member's failures are logged.
     log_limits: BTreeMap<(MemberId, Failure), LineLimit>,
     actions: Vec<Action>,
 }

@@ -54,7 +54,6 @@ impl RequestTrace {
         }
     }
 
-    /// Whether the vote is for no block.
     pub fn is_nil(&self) -> bool {
         self.block == "nil"
     }

@@ -3,7 +3,6 @@
 
 mod coordinator_health;
 pub(crate) mod failure_timer;
-pub(crate) mod route;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
@@ -21,10 +20,10 @@ use crate::signing::task::{Check, Task};
 use crate::types::{ChainId, Hrs, MemberId, Step};
 use crate::watermark::Denial;
 use coordinator_health::{CoordinatorHealth, Outstanding};
+use coordinator_health::{Route, route};
 use cosigner_core::participant::Caller;
 use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;
-use route::{Route, route};
 
 /// A forwarded request is sent elsewhere when it takes twice as long as nearly all that its
 /// coordinator has answered. This is the shortest timeout, because disks and schedulers stall now
@@ -57,7 +56,6 @@ pub(crate) struct Requests {
     forwards: HashMap<RequestId, Sent>,
     next_id: u64,
     health: BTreeMap<MemberId, CoordinatorHealth>,
-    /// How long each chain has been failing.
     failure_timers: HashMap<ChainId, FailureTimer>,
 }
 

@@ -52,7 +52,6 @@ struct InUse {
     is_late: bool,
 }
 
-/// What a key is being used for.
 #[derive(Clone, Debug)]
 enum Use {
     Vote(Content),
@@ -193,7 +192,6 @@ impl WholeKeys {
         self.next_use(cx, chain);
     }
 
-    /// The backend has returned from signing raw bytes.
     pub(crate) fn signed_raw(
         &mut self,
         cx: &mut Context,

@@ -50,9 +50,7 @@ fn scans_one_namespace_in_order() {
     let (from, to) = (5_u64.to_be_bytes(), 8_u64.to_be_bytes());
     assert_eq!(store.scan("log", from.as_slice()..to.as_slice()).unwrap().len(), 3);
     assert_eq!(store.scan("log", to.as_slice()..from.as_slice()).unwrap().len(), 0);
-    assert_eq!(store.first("log").unwrap().unwrap().0, 0_u64.to_be_bytes());
     assert_eq!(store.last("log").unwrap().unwrap().0, 299_u64.to_be_bytes());
-    assert_eq!(store.first("nothing").unwrap(), None);
 }
 
 #[test]

@@ -112,7 +112,6 @@ impl Plan {
     }
 
     /// The members that deal.
-    #[must_use]
     pub fn dealers(&self) -> BTreeSet<MemberId> {
         match &self.source {
             Source::NewKey => self.receivers.clone(),
@@ -238,7 +237,6 @@ impl Plan {
 
 impl Dealing {
     /// The commitments, 32 bytes each, then the proof, 64 bytes.
-    #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
         let points = self.commitments.iter().flat_map(|point| point.compress().to_bytes());
         points.chain(self.proof).collect()
@@ -269,7 +267,6 @@ impl SharePart {
     }
 
     /// The part's 32 bytes, wiped when dropped.
-    #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
         self.0.to_bytes()
     }
@@ -277,19 +274,16 @@ impl SharePart {
 
 impl Transcript {
     /// The key that the new shares are of.
-    #[must_use]
     pub const fn public_key(&self) -> &PublicKey {
         &self.public_key
     }
 
     /// The public half of every new share.
-    #[must_use]
     pub const fn verifying_shares(&self) -> &BTreeMap<MemberId, VerifyingShare> {
         &self.verifying_shares
     }
 
     /// What all members compare before any of them uses its share.
-    #[must_use]
     pub const fn hash(&self) -> &[u8; 32] {
         &self.hash
     }
@@ -316,7 +310,6 @@ impl Transcript {
     }
 
     /// Whether this is the part that `dealer` has committed to for `receiver`.
-    #[must_use]
     pub fn accepts(&self, dealer: MemberId, receiver: MemberId, part: &SharePart) -> bool {
         self.dealings.get(&dealer).is_some_and(|dealing| {
             *part.0.verifying_share().point() == evaluate(&dealing.commitments, receiver.get())

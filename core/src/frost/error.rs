@@ -118,7 +118,6 @@ static NOBODY: BTreeSet<MemberId> = BTreeSet::new();
 
 impl FrostError {
     /// The members that this error proves to have misbehaved; mostly none.
-    #[must_use]
     pub fn culprits(&self) -> &BTreeSet<MemberId> {
         match self {
             Self::InvalidShares { culprits } => culprits,

@@ -55,13 +55,11 @@ impl SigningShare {
     }
 
     /// The share's 32 bytes, wiped when dropped.
-    #[must_use]
     pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
         Zeroizing::new(self.0.to_bytes())
     }
 
     /// The public share that belongs to it.
-    #[must_use]
     pub fn verifying_share(&self) -> VerifyingShare {
         let point = EdwardsPoint::mul_base(self.scalar());
         VerifyingShare { point, bytes: point.compress().to_bytes() }
@@ -83,7 +81,6 @@ impl VerifyingShare {
     }
 
     /// The compressed point.
-    #[must_use]
     pub const fn to_bytes(&self) -> [u8; 32] {
         self.bytes
     }
@@ -112,7 +109,6 @@ impl VerifyingKey {
     }
 
     /// The compressed point.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8; 32] {
         self.library.as_bytes()
     }

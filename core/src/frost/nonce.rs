@@ -120,7 +120,6 @@ impl Nonces {
     }
 
     /// The commitment that these nonces belong to.
-    #[must_use]
     pub const fn commitment(&self) -> RawCommitment {
         self.commitment
     }
@@ -151,7 +150,6 @@ impl NonceCommitment {
     }
 
     /// The commitment as it travels.
-    #[must_use]
     pub const fn raw(&self) -> RawCommitment {
         self.raw
     }

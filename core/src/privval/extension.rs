@@ -49,32 +49,27 @@ impl Extension {
     }
 
     /// The same with v2's bytes without replay protection, perhaps empty.
-    #[must_use]
     pub fn with_non_rp(&self, non_rp: impl Into<Bytes>) -> Self {
         let (bytes, non_rp) = (self.0.bytes.clone(), Some(non_rp.into()));
         Self(Arc::new(Inner { bytes, non_rp, digest: OnceLock::new() }))
     }
 
     /// What is signed with height, round and chain around it.
-    #[must_use]
     pub fn bytes(&self) -> &Bytes {
         &self.0.bytes
     }
 
     /// v2's bytes without replay protection. `Some`, perhaps empty, where the chain signs them.
-    #[must_use]
     pub fn non_rp(&self) -> Option<&Bytes> {
         self.0.non_rp.as_ref()
     }
 
     /// The bytes that the signature with replay protection covers.
-    #[must_use]
     pub fn sign_bytes(&self, chain: &ChainId, hrs: Hrs) -> Vec<u8> {
         extension_sign_bytes(chain, hrs.height, hrs.round, self.bytes())
     }
 
     /// Names all its bytes. Computed once for all clones; takes some milliseconds for the longest.
-    #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         let Inner { bytes, non_rp, digest } = &*self.0;
         *digest.get_or_init(|| {
@@ -89,19 +84,16 @@ impl Extension {
     }
 
     /// Bytes of both kinds together.
-    #[must_use]
     pub fn total_bytes(&self) -> usize {
         self.bytes().len().saturating_add(self.non_rp().map_or(0, Bytes::len))
     }
 
     /// Whether hashing it is work for a thread of its own.
-    #[must_use]
     pub fn is_long(&self) -> bool {
         self.total_bytes() > LONG_BYTES
     }
 
     /// Whether its digest is sent in place of bytes that the other end has.
-    #[must_use]
     pub fn is_worth_naming(&self) -> bool {
         self.total_bytes() > WORTH_NAMING_BYTES
     }

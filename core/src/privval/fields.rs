@@ -102,7 +102,6 @@ pub enum Kind {
 
 impl Fields {
     /// Height, round and step.
-    #[must_use]
     pub const fn hrs(&self) -> Hrs {
         let (height, round) = match self {
             Self::Vote(vote) => (vote.height, vote.round),
@@ -112,7 +111,6 @@ impl Fields {
     }
 
     /// What kind of signature it is.
-    #[must_use]
     pub const fn kind(&self) -> Kind {
         match self {
             Self::Vote(Vote { kind: VoteKind::Prevote, .. }) => Kind::Prevote,
@@ -122,7 +120,6 @@ impl Fields {
     }
 
     /// The validator's clock.
-    #[must_use]
     pub const fn timestamp(&self) -> Timestamp {
         match self {
             Self::Vote(vote) => vote.timestamp,
@@ -131,7 +128,6 @@ impl Fields {
     }
 
     /// The block, `None` for nil.
-    #[must_use]
     pub const fn block_id(&self) -> Option<&BlockId> {
         let block_id = match self {
             Self::Vote(vote) => vote.block_id.as_ref(),
@@ -144,7 +140,6 @@ impl Fields {
     }
 
     /// The same with another timestamp.
-    #[must_use]
     pub fn with_timestamp(&self, timestamp: Timestamp) -> Self {
         let mut fields = self.clone();
         match &mut fields {
@@ -155,7 +150,6 @@ impl Fields {
     }
 
     /// How these fields relate to others; the whole block id is compared.
-    #[must_use]
     pub fn diff(&self, other: &Self) -> FieldsDiff {
         if self == other {
             FieldsDiff::Identical
@@ -168,13 +162,11 @@ impl Fields {
 
     /// [`Self::diff`] by its name in 0.1.0.
     #[doc(hidden)]
-    #[must_use]
     pub fn likeness(&self, other: &Self) -> FieldsDiff {
         self.diff(other)
     }
 
     /// A precommit for a block: the only vote that carries an extension.
-    #[must_use]
     pub const fn may_carry_extension(&self) -> bool {
         matches!(self.kind(), Kind::Precommit) && self.block_id().is_some()
     }

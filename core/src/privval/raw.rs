@@ -90,9 +90,6 @@ pub enum RawRefused {
 
 impl RawAllowed {
     /// Builds what is to be signed and lets it pass if it can be nothing else.
-    ///
-    /// # Errors
-    /// [`RawRefused`].
     pub fn new(
         chain: &ChainId,
         dialect: &Dialect,
@@ -130,9 +127,6 @@ impl RawAllowed {
     ///
     /// Empty ones pass, and have to: v2 wants their signature, too. It is worth nothing elsewhere: whatever
     /// consensus signs begins with its length, so that none of it is the empty string.
-    ///
-    /// # Errors
-    /// [`RawRefused`].
     pub fn non_rp_extension(dialect: &Dialect, bytes: &Bytes) -> Result<Self, RawRefused> {
         match dialect.non_rp_extensions {
             // As above: not in the name of another chain.
@@ -149,7 +143,6 @@ impl RawAllowed {
     }
 
     /// The bytes.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.0
     }
@@ -157,19 +150,16 @@ impl RawAllowed {
 
 impl RawMessage {
     /// Length of what the validator wants signed, in bytes.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.bytes().len()
     }
 
     /// Whether there is nothing to be signed.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.bytes().is_empty()
     }
 
     /// SHA-256 of what the validator wants signed: what logs may show of it.
-    #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         Sha256::digest(self.bytes()).into()
     }

@@ -114,7 +114,6 @@ impl Echo {
     }
 
     /// Kind of the request, for error replies.
-    #[must_use]
     pub const fn kind(&self) -> ReplyKind {
         match self.fields {
             Fields::Vote(_) => ReplyKind::Vote,
@@ -197,7 +196,6 @@ impl Reply {
     }
 
     /// The message with its length prefix, ready to be written.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut message = Vec::with_capacity(512);
         match self {

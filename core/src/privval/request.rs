@@ -131,7 +131,6 @@ pub enum InvalidRequest {
 
 impl RequestError {
     /// The answer that keeps the connection, or `None`: close it.
-    #[must_use]
     pub fn reply(&self) -> Option<Reply> {
         match self {
             Self::Malformed(_) => None,

@@ -67,9 +67,6 @@ impl ChainId {
 
     /// Takes a chain id that a person has typed or copied. One with quotes or a space around it, or with characters
     /// that only look right, would be another chain's, and its validator would be refused everything.
-    ///
-    /// # Errors
-    /// [`TypedChainIdError`].
     pub fn typed(id: &str) -> Result<Self, TypedChainIdError> {
         const QUOTES: [char; 3] = ['"', '\'', '`'];
         let found = if id.starts_with(QUOTES) || id.ends_with(QUOTES) {
@@ -88,7 +85,6 @@ impl ChainId {
     }
 
     /// The id as it stands in the genesis file.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -226,44 +226,37 @@ impl Cluster {
     }
 
     /// Edition of the list; the member with the lower one is out of date.
-    #[must_use]
     pub const fn serial(&self) -> u64 {
         self.serial
     }
 
     /// All members by id.
-    #[must_use]
     pub const fn members(&self) -> &BTreeMap<MemberId, Member> {
         &self.members
     }
 
     /// All keys by chain.
-    #[must_use]
     pub const fn keys(&self) -> &BTreeMap<ChainId, ClusterKey> {
         &self.keys
     }
 
     /// The member with this certificate.
-    #[must_use]
     pub fn member_by_pin(&self, pin: CertificatePin) -> Option<MemberId> {
         self.members.values().find(|member| member.certificate == pin).map(|member| member.id)
     }
 
     /// Hash of ids and pins, compared in the handshake: of the first members, if others have joined or left since.
-    #[must_use]
     pub fn members_hash(&self) -> SetupHash {
         self.name.unwrap_or_else(|| SetupHash(digest_of(self.members.values()).finalize().into()))
     }
 
     /// Hash of the first members, once others have joined or left.
-    #[must_use]
     pub const fn name(&self) -> Option<SetupHash> {
         self.name
     }
 
     /// The members that can have signed, so that their answers count in a state recovery: those with a share of a key, or
     /// all if no key is split.
-    #[must_use]
     pub fn signers(&self) -> BTreeSet<MemberId> {
         let shares = self.keys.values().flat_map(|key| key.verifying_shares.keys().copied());
         let is_whole = |key: &ClusterKey| key.threshold.is_none();
@@ -275,7 +268,6 @@ impl Cluster {
 
     /// Hash of ids and pins of who holds this chain's key, and of the key, named in every message about the chain;
     /// another chain, or a member without a share, leaves it as it is.
-    #[must_use]
     pub fn key_hash(&self, chain: &ChainId) -> Option<SetupHash> {
         let key = self.keys.get(chain)?;
         let is_holder = |member: &&Member| {
@@ -297,7 +289,6 @@ impl Cluster {
 
     /// Hash of the members and of all keys but this chain's. Shares do not count: a member with former ones of several keys gets
     /// present ones of one after the other.
-    #[must_use]
     pub fn hash_beside(&self, chain: &ChainId) -> SetupHash {
         let mut digest = digest_of(self.members.values());
         for other in self.keys.values().filter(|other| other.chain != *chain) {

@@ -30,7 +30,6 @@ impl Edition {
     }
 
     /// What `member`, who has this edition, does not know; `None` if it has the same members, or the later edition.
-    #[must_use]
     pub fn outdated(&self, member: MemberId, later: &Self) -> Option<Outdated> {
         let is_known = !self.members.is_empty() && !later.members.is_empty();
         if !is_known || self.serial >= later.serial || self.members == later.members {

@@ -16,19 +16,16 @@ pub struct HostPort {
 
 impl HostPort {
     /// The host; an IPv6 address without its brackets.
-    #[must_use]
     pub fn host(&self) -> &str {
         &self.host
     }
 
     /// The port, 1 to 65535.
-    #[must_use]
     pub const fn port(&self) -> u16 {
         self.port
     }
 
     /// The loopback IP that this address stands for, if it does.
-    #[must_use]
     pub fn loopback(&self) -> Option<IpAddr> {
         if self.host == "localhost" {
             return Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
@@ -38,7 +35,6 @@ impl HostPort {
 
     /// What a cosigner at this address binds: the loopback address itself, else every interface of
     /// the address family.
-    #[must_use]
     pub fn listen(&self) -> SocketAddr {
         let every = match self.host.parse() {
             Ok(IpAddr::V6(_)) => IpAddr::V6(Ipv6Addr::UNSPECIFIED),
@@ -48,9 +44,6 @@ impl HostPort {
     }
 
     /// The RPC of a CometBFT node: `http://host:port`, or `tcp://host:port`, as its own settings have it.
-    ///
-    /// # Errors
-    /// [`ValueError`].
     pub fn of_rpc(url: &str) -> Result<Self, ValueError> {
         let address = ["http://", "tcp://"].iter().find_map(|scheme| url.strip_prefix(scheme));
         let address = address.map(|rest| rest.trim_end_matches('/')).filter(|it| !it.contains('/'));
@@ -131,9 +124,6 @@ fn is_name(host: &str) -> bool {
 }
 
 /// Reads an address to bind.
-///
-/// # Errors
-/// [`ValueError`].
 pub fn bind_address(text: &str) -> Result<SocketAddr, ValueError> {
     check_zeros(text.rsplit_once(':').map_or(text, |(host, _)| host), text)?;
     text.parse().map_err(|_| {

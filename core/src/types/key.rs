@@ -165,25 +165,21 @@ impl PublicKey {
     }
 
     /// The key's algorithm.
-    #[must_use]
     pub const fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
     /// The key's encoding.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }
 
     /// The bytes in base64, as chains and configuration files show a public key.
-    #[must_use]
     pub fn base64(&self) -> String {
         BASE64.encode(&self.bytes)
     }
 
     /// The name of this key in records and messages: SHA-256(type ‖ bytes).
-    #[must_use]
     pub fn id(&self) -> KeyId {
         let digest = Sha256::new()
             .chain_update(self.algorithm.name().as_bytes())
@@ -193,7 +189,6 @@ impl PublicKey {
     }
 
     /// The 20-byte validator address: the first 20 bytes of SHA-256 (`crypto/ed25519`, `Address`).
-    #[must_use]
     pub fn address(&self) -> [u8; 20] {
         match self.algorithm {
             Algorithm::Ed25519 | Algorithm::MlDsa65 => {
@@ -211,7 +206,6 @@ impl PublicKey {
 
     /// A secp256k1 key with both its coordinates, 65 bytes with 4 in front: v2's form of secp256k1eth.
     /// `None` for other algorithms, and for what is no point.
-    #[must_use]
     pub fn uncompressed(&self) -> Option<[u8; 65]> {
         match self.algorithm {
             Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => {
@@ -231,7 +225,6 @@ impl KeyId {
     }
 
     /// The 32 bytes.
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
@@ -245,13 +238,11 @@ impl Signature {
     }
 
     /// The algorithm it claims to be of.
-    #[must_use]
     pub const fn algorithm(&self) -> Algorithm {
         self.algorithm
     }
 
     /// The encoding.
-    #[must_use]
     pub fn as_bytes(&self) -> &[u8] {
         &self.bytes
     }

@@ -39,9 +39,6 @@ pub fn without_mark(content: &[u8]) -> &[u8] {
 }
 
 /// The text in a file, without a byte-order mark.
-///
-/// # Errors
-/// [`TextError`].
 pub fn text_of(content: &[u8]) -> Result<&str, TextError> {
     if content.starts_with(b"\xff\xfe") || content.starts_with(b"\xfe\xff") {
         return Err(TextError::Utf16);

@@ -28,9 +28,6 @@ pub struct UnfitKey(pub Algorithm);
 
 impl Verifier {
     /// Decodes a key. Ed25519 keys must be canonical and of prime order, as every key made from a seed is.
-    ///
-    /// # Errors
-    /// [`UnfitKey`].
     pub fn new(key: &PublicKey) -> Result<Self, UnfitKey> {
         let decoded = match key.algorithm() {
             Algorithm::Ed25519 => ed25519(key.as_bytes()).map(Decoded::Ed25519),
@@ -43,7 +40,6 @@ impl Verifier {
 
     /// I5: the strict check. What it accepts, CometBFT accepts, and every other rule for the algorithm;
     /// of several encodings of one ECDSA signature only the one with the lower s.
-    #[must_use]
     pub fn accepts(&self, message: &[u8], signature: &Signature) -> bool {
         let bytes = signature.as_bytes();
         let accepted = match (&self.0, signature.algorithm()) {
@@ -61,7 +57,6 @@ impl Verifier {
     }
 
     /// The same for a digest, whatever it is of: ECDSA alone.
-    #[must_use]
     pub fn accepts_digest(&self, digest: &[u8; 32], signature: &Signature) -> bool {
         let bytes = signature.as_bytes();
         let accepted = match (&self.0, signature.algorithm()) {

@@ -96,7 +96,6 @@ impl BootRecord {
     }
 
     /// The path of the file.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }
@@ -116,13 +115,11 @@ impl BootRecord {
     }
 
     /// What the process before has left in it, if that is whole.
-    #[must_use]
     pub const fn content(&self) -> Option<&BootRecordContent> {
         self.found.as_ref()
     }
 
     /// Whether it was written since this machine booted.
-    #[must_use]
     pub fn is_of_this_boot(&self) -> bool {
         self.found.as_ref().is_some_and(|found| found.boot == self.boot)
     }
@@ -130,7 +127,6 @@ impl BootRecord {
     /// Returns why the disk has certainly gone back in time, if it has. This is for a node alone,
     /// which has no peers to ask and otherwise trusts its disk. Read `disk` before a file is
     /// opened, as for [`Self::proves`].
-    #[must_use]
     pub fn contradicts(&self, disk: &BTreeMap<String, u64>) -> Option<Unproven> {
         self.found.as_ref()?.contradicts(self.boot, disk)
     }
@@ -138,7 +134,6 @@ impl BootRecord {
     /// The same by the boot records of other owners in the same directory. They may belong to this
     /// node with more or fewer keys. Files that this disk does not have are ignored: they may be
     /// another node's.
-    #[must_use]
     pub fn contradicted_beside(&self, disk: &BTreeMap<String, u64>) -> Option<(PathBuf, Unproven)> {
         let mut all = Self::all_in(self.path.parent()?, self.boot);
         all.find_map(|(path, mut found)| {
@@ -149,7 +144,6 @@ impl BootRecord {
 
     /// What is on a disk, and what was there when this boot record was written: for a node alone, which has nobody else who
     /// remembers a file that is gone. What has gone back in time there stays so, and no earlier copy of it fits either.
-    #[must_use]
     pub fn with_gone(&self, disk: BTreeMap<String, u64>) -> BTreeMap<String, u64> {
         let found = self.found.iter().filter(|found| found.boot == self.boot);
         let mut all: BTreeMap<String, u64> = found.flat_map(|found| found.files.clone()).collect();
@@ -190,7 +184,6 @@ impl BootRecord {
     }
 
     /// The tag with which a command of a node alone leaves this boot record.
-    #[must_use]
     pub fn tag_kept(&self) -> Tag {
         let found = self.found.as_ref().filter(|found| found.boot == self.boot);
         found.map_or(Tag::NOBODYS, |found| found.tag)

@@ -113,7 +113,6 @@ impl Denial {
 
     /// Whether the validator only asks for something that is already past. This is normal after its
     /// restart and needs no action.
-    #[must_use]
     pub const fn is_common(&self) -> bool {
         matches!(
             self,
@@ -125,7 +124,6 @@ impl Denial {
     }
 
     /// The name in the logs and the status.
-    #[must_use]
     pub const fn reason(&self) -> &'static str {
         match self {
             Self::HeightRegression { .. } => "height_regression",

@@ -194,19 +194,16 @@ impl<D: SlotDisk> WatermarkFile<D> {
     }
 
     /// The name of the file, as in a boot record.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The last record known to be durable.
-    #[must_use]
     pub const fn record(&self) -> &Record {
         &self.current.record
     }
 
     /// Sequence number of the last write known to be durable.
-    #[must_use]
     pub const fn seq(&self) -> u64 {
         self.current.seq
     }
@@ -271,19 +268,16 @@ impl Watermarked {
     }
 
     /// Whether the write covers this height, round and step of this chain and key.
-    #[must_use]
     pub fn covers(&self, chain: &ChainId, key: &KeyId, hrs: Hrs) -> bool {
         self.chain == *chain && self.key == *key && self.hrs.is_some_and(|written| hrs <= written)
     }
 
     /// Height, round and step written, `None` if the key has never signed.
-    #[must_use]
     pub const fn hrs(&self) -> Option<Hrs> {
         self.hrs
     }
 
     /// Sequence number of the write.
-    #[must_use]
     pub const fn seq(&self) -> u64 {
         self.seq
     }

@@ -115,7 +115,6 @@ pub enum ImportError {
 
 impl ImportError {
     /// Whether this is a valid state file of another chain or key.
-    #[must_use]
     pub const fn is_foreign(&self) -> bool {
         matches!(self, Self::OtherChain { .. } | Self::OtherKey(_))
     }

@@ -139,13 +139,11 @@ impl Mark {
     }
 
     /// Height, round and step.
-    #[must_use]
     pub const fn hrs(&self) -> Hrs {
         self.hrs
     }
 
     /// The content, `None` if unknown.
-    #[must_use]
     pub const fn fields(&self) -> Option<&Fields> {
         self.fields.as_ref()
     }
@@ -214,7 +212,6 @@ impl Record {
     }
 
     /// Why another signer may have signed since this record, if one may.
-    #[must_use]
     pub const fn elsewhere(&self) -> Option<Elsewhere> {
         self.elsewhere
     }
@@ -240,51 +237,43 @@ impl Record {
     }
 
     /// Shares of earlier generations are given no more: others may have got them, and lost them, since.
-    #[must_use]
     pub const fn lowest(&self) -> u32 {
         self.lowest
     }
 
     /// The watermark, `None` if the key has never signed.
-    #[must_use]
     pub const fn mark(&self) -> Option<&Mark> {
         self.mark.as_ref()
     }
 
     /// Height, round and step of the watermark, `None` if the key has never signed.
-    #[must_use]
     pub fn hrs(&self) -> Option<Hrs> {
         self.mark.as_ref().map(Mark::hrs)
     }
 
     /// The wall-clock time up to which credit has been counted.
-    #[must_use]
     pub const fn at(&self) -> UnixMillis {
         self.at
     }
 
     /// Heights saved up for a jump. The rule counts at most [`JumpLimit::most`] of them.
-    #[must_use]
     pub const fn credit(&self) -> u64 {
         self.credit
     }
 
     /// The height above which nothing is signed, from 1: as it was set (`state ceiling`), or the lowest that there is if
     /// another signer may have signed since.
-    #[must_use]
     pub const fn ceiling(&self) -> Option<Height> {
         if self.elsewhere.is_some() { Some(Height::FIRST) } else { self.ceiling }
     }
 
     /// The ceiling that was set, also after a handover.
-    #[must_use]
     pub const fn set_ceiling(&self) -> Option<Height> {
         self.ceiling
     }
 
     /// Whether the watermark may rise to this height without a jump. A peer's report of a greater
     /// height is ignored (I8), because a lying peer could otherwise stop the key permanently.
-    #[must_use]
     pub fn allows_rise_to(&self, height: Height, now: UnixMillis, limit: JumpLimit) -> bool {
         self.hrs().is_none_or(|recorded| {
             height <= recorded.height

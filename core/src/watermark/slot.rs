@@ -233,7 +233,6 @@ pub(super) const EXTENSION: &str = "watermark";
 
 impl Stored {
     /// The name of the file that this record belongs to, as in a boot record.
-    #[must_use]
     pub fn file_name(&self) -> String {
         file_name(&self.chain, &self.key)
     }

@@ -39,7 +39,6 @@ const ATTEMPTS: u32 = 3;
 /// Longest pause before the second attempt. It doubles before the third.
 const BACKOFF: Duration = Duration::from_millis(50);
 
-/// A client and the key that it uses.
 pub(super) struct Connection {
     client: Client,
     credentials_cache: CredentialsCache,

@@ -69,7 +69,6 @@ fn has(profile: &Profile, field: &str) -> bool {
 
 impl ProfileChain<'_> {
     /// Returns the credentials of the selected profile.
-    /// Fails with a description of what is wrong and what to do.
     pub(super) async fn credentials(&self, config: &SdkConfig) -> Result<Credentials, String> {
         let name = self.source.name();
         let process = self.source.get("credential_process");

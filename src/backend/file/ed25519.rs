@@ -16,7 +16,6 @@ use crate::types::{PublicKey, base64_bytes};
 /// A private key in memory. It is wiped when dropped (ed25519-dalek, feature `zeroize`).
 pub(super) enum Ed25519Secret {
     Seed(SigningKey),
-    /// An expanded key, whose seed is unknown.
     Expanded(ExpandedSecretKey, VerifyingKey),
 }
 

@@ -5,7 +5,6 @@ use zeroize::Zeroize as _;
 
 use crate::types::{Algorithm, PublicKey};
 
-/// Length of a packed private key, in bytes.
 pub(super) const PACKED_BYTES: usize = 4032;
 
 /// The offset of s1 and s2, after ρ, K and tr.

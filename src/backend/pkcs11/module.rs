@@ -6,16 +6,17 @@
 //! same numbers. Therefore a session is used and closed only in the run of the module in which it
 //! was opened, its [`Epoch`].
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::{BuildHasher as _, RandomState};
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, TryLockError};
 use std::time::{Duration, Instant};
 
 use cryptoki::context::{CInitializeArgs, CInitializeFlags, Pkcs11};
 use cryptoki::error::{Error, RvError};
+use sha2::{Digest as _, Sha256};
 
 use super::fault::fault;
-use super::refused::Refused;
 use crate::backend::KeyFault;
 
 /// Least time between two restarts of a module while other keys use it.
@@ -201,4 +202,44 @@ const fn is_not_initialized<T>(said: &Result<T, Error>) -> bool {
 /// Whether a restart of the module may help: some modules look for tokens only when they start.
 const fn may_be_out_of_date(fault: &KeyFault) -> bool {
     matches!(fault, KeyFault::Unreachable(_) | KeyFault::NotFound(_) | KeyFault::Other(_))
+}
+
+/// The refused PINs of each token. Only hashes with a random key are kept, in memory.
+#[derive(Default)]
+pub(super) struct Refused {
+    key: RandomState,
+    hashes: BTreeSet<u64>,
+}
+
+impl Refused {
+    pub(super) fn contains(&self, serial: &str, pin: &str) -> bool {
+        self.hashes.contains(&self.hash(serial, pin))
+    }
+
+    pub(super) fn insert(&mut self, serial: &str, pin: &str) {
+        self.hashes.insert(self.hash(serial, pin));
+    }
+
+    /// The keyed hash never sees the PIN itself, because its state is not wiped as that of SHA-256 is.
+    fn hash(&self, serial: &str, pin: &str) -> u64 {
+        let digest = Sha256::new().chain_update(serial).chain_update([0xff]).chain_update(pin);
+        self.key.hash_one(digest.finalize().as_slice())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remembers_a_refused_pin_for_its_token_only() {
+        let mut refused = Refused::default();
+        refused.insert("serial", "1234");
+        assert!(refused.contains("serial", "1234"));
+        assert!(!refused.contains("serial", "1235"));
+        assert!(!refused.contains("other", "1234"));
+        assert!(!refused.contains("serial1", "234"));
+        let other = Refused::default().hash("serial", "1234");
+        assert!(!refused.hashes.contains(&other), "the key is drawn anew");
+    }
 }

@@ -21,7 +21,6 @@ const MAX_BYTES: usize = 4096;
 
 /// What is known about a PIN before it is tried.
 struct PinState {
-    /// The token reports that its user PIN is locked.
     locked: bool,
     /// The token has already refused this PIN.
     refused: bool,

@@ -10,7 +10,6 @@ use crate::types::{Cluster, MemberId, name_members};
 
 use super::{make_identity, new_identity};
 
-/// What is to be typed.
 const WORD: &str = "replace";
 
 /// Make this machine a member whose own machine is lost, and for whose keys/ there is no backup

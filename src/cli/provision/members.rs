@@ -13,7 +13,6 @@ use crate::types::{CertificatePin, Member, MemberId};
 /// First port tried for health and status.
 const OPS_PORT: u16 = 2223;
 
-/// One of the homes to be written.
 #[derive(Debug)]
 pub(in crate::cli) struct Cosigner {
     pub(in crate::cli) id: MemberId,

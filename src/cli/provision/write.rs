@@ -213,7 +213,6 @@ fn first_incarnation(me: MemberId, certificate: CertificatePin) -> Result<Batch,
     Ok(put_incarnation(put_owner(Batch::new(), me, certificate), incarnation))
 }
 
-/// An empty state that is marked as such, for `state rejoin`.
 pub(in crate::cli) fn write_empty_state(
     home: &Home,
     me: MemberId,

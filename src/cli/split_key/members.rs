@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use super::report::tolerance;
-use super::{Args, deal_and_prove, plan};
+use super::{Args, deal_and_prove, read_key, threshold};
 use crate::backend::ConsensusKeys;
 use crate::cli::add_chain::{extended, has_already};
 use crate::cli::failure::{Exit, Failure};
@@ -20,10 +20,10 @@ pub(super) fn run(args: &Args, list: &Path) -> Result<String, Failure> {
     let present = read_cluster(list).map_err(|why| no_list(list, &why))?;
     let members: BTreeSet<MemberId> = present.members().keys().copied().collect();
     let n = members.len();
-    let threshold = plan::threshold(args, n, &format!("in a cluster of {n} members"))?;
+    let threshold = threshold(args, n, &format!("in a cluster of {n} members"))?;
     let names: Vec<String> = members.iter().map(|&id| name_of(id)).collect();
     check_absent(names.iter().map(|name| args.out.join(name)), "--out")?;
-    let (key, seed) = plan::key(args, &mut warnings)?;
+    let (key, seed) = read_key(args, &mut warnings)?;
     let chain = &args.chain.chain_id;
     if let Some(listed) = present.keys().get(chain)
         && listed.public_key == key.public_key

@@ -6,7 +6,6 @@ use crate::home::{Home, identity_of};
 
 use super::{confirm, now};
 
-/// What is to be typed.
 const WORD: &str = "rejoin";
 
 /// Create a new state for a cosigner whose state/ is lost; the other cosigners restore its content

@@ -7,7 +7,6 @@ use crate::watermark::{FileError, list, peek};
 use super::confirm;
 use crate::cli::Failure;
 
-/// What is to be typed.
 const WORD: &str = "trust";
 
 /// Let the next start sign without waiting for the other cosigners to say whether this disk is current

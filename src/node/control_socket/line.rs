@@ -1,14 +1,16 @@
 //! The protocol of the socket: a request and its replies, each one line of JSON.
 
 use std::collections::BTreeSet;
+use std::fs::File;
 use std::io::{self, BufRead as _, BufReader, Read as _, Write as _};
+use std::os::fd::AsRawFd as _;
 use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
 use super::super::certificate_keeper::CertificateChange;
-use super::near::Near;
 use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
 use crate::types::{ChainId, MemberId};
@@ -126,8 +128,6 @@ pub struct NodeCall {
 }
 
 impl NodeCall {
-    /// Sends the request.
-    /// Fails if no node runs there, or this user may not open its socket.
     pub fn begin(home: &Home, request: &ControlRequest) -> io::Result<Self> {
         let mut stream = UnixStream::connect(Near::to(&home.control_socket())?.path())?;
         stream.set_write_timeout(Some(REPLY_TIMEOUT))?;
@@ -145,8 +145,6 @@ impl NodeCall {
     }
 }
 
-/// Sends a request to the node that runs in a home, and waits for the reply.
-/// Fails if no node runs there, this user may not open its socket, or it does not answer.
 pub fn ask_node(home: &Home, request: &ControlRequest) -> io::Result<ControlReply> {
     let reply = NodeCall::begin(home, request)?.next(REPLY_TIMEOUT)?;
     reply.ok_or_else(|| io::ErrorKind::UnexpectedEof.into())
@@ -154,4 +152,28 @@ pub fn ask_node(home: &Home, request: &ControlRequest) -> io::Result<ControlRepl
 
 pub(super) fn to_line(message: &impl Serialize) -> SecretJson {
     SecretJson::of(message, b"\n")
+}
+
+/// A short path to a socket, through its opened directory. A socket address holds 107 bytes, and
+/// the path of a home can be longer.
+pub(super) struct Near {
+    path: PathBuf,
+    /// Must stay open while the path is used.
+    _directory: File,
+}
+
+impl Near {
+    pub(super) fn to(socket: &Path) -> io::Result<Self> {
+        let (Some(directory), Some(name)) = (socket.parent(), socket.file_name()) else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let directory = File::open(directory)?;
+        let mut path = PathBuf::from(format!("/proc/self/fd/{}", directory.as_raw_fd()));
+        path.push(name);
+        Ok(Self { path, _directory: directory })
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.path
+    }
 }

@@ -326,7 +326,6 @@ fn of_cluster(
     })
 }
 
-/// A gauge with a series for each chain that has the value.
 fn of_chain(
     name: &'static str,
     help: &'static str,
@@ -345,7 +344,6 @@ fn of_requests(name: &'static str, help: &'static str, count: fn(&ChainStats) ->
     })
 }
 
-/// A metric with a series for each other member that has the value.
 fn of_peer(
     name: &'static str,
     kind: MetricType,

@@ -142,7 +142,6 @@ pub fn assess(status: &mut Status) {
 pub(in crate::ops) struct Line<'s> {
     pub(in crate::ops) word: &'s str,
     pub(in crate::ops) chain: Option<&'s ChainStatus>,
-    /// What is wrong, and what to do.
     pub(in crate::ops) explanation: Option<String>,
 }
 

@@ -128,7 +128,6 @@ impl Identity {
     }
 
     /// The text of its file.
-    #[must_use]
     pub fn render(&self) -> Zeroizing<String> {
         let (tag, private) = match &self.secret {
             Secret::Ed25519(key) => (ED25519, Zeroizing::new(key.to_keypair_bytes().to_vec())),
@@ -144,7 +143,6 @@ impl Identity {
     }
 
     /// Who we are: what a validator pins in its `priv_validator_laddr`.
-    #[must_use]
     pub const fn peer_id(&self) -> &PeerId {
         &self.peer_id
     }

@@ -233,7 +233,6 @@ impl MemberTable {
         }
     }
 
-    /// The number of commitments held of the reachable member with the fewest.
     pub(crate) fn fewest_commitments(&self) -> usize {
         let reachable = self.entries.values().filter(|entry| entry.able().is_some());
         reachable.map(|entry| entry.commitments.len()).min().unwrap_or(0)

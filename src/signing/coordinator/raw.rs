@@ -315,7 +315,6 @@ impl Coordinator {
         Ok(())
     }
 
-    /// The whole key has not signed the bytes.
     pub(crate) fn raw_failed(&mut self, id: SessionId, fault: &KeyFault) {
         let why = format!("the key's backend {fault}");
         let verdict = match fault.is_of_the_request() {

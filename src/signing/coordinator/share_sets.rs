@@ -240,7 +240,6 @@ impl Coordinator {
     }
 }
 
-/// Opens one more signing set for a session and returns its index.
 fn open(
     member_table: &mut MemberTable,
     session: &mut SigningSession,

@@ -31,7 +31,6 @@ pub(crate) struct Context {
     pub(crate) members: BTreeSet<MemberId>,
     pub(crate) keys: BTreeMap<ChainId, Arc<ChainKey>>,
     pub(crate) participant: Participant,
-    /// The incarnations that the participant has recorded, each with the signature of its member.
     pub(crate) incarnations: BTreeMap<MemberId, SignedIncarnation>,
     pub(crate) coordinator: Coordinator,
     pub(crate) peers: BTreeMap<MemberId, Peer>,

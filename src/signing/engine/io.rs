@@ -190,7 +190,6 @@ pub enum Effect {
     /// Start a new boot record: everything that state recovery found is on disk. Answered by
     /// [`Input::Proven`].
     Prove,
-    /// A member has reported the Raft generation of its Raft state.
     RaftGeneration {
         member: MemberId,
         raft_generation: u64,

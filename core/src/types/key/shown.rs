@@ -11,14 +11,12 @@ const AMINO_SECP256K1: [u8; 5] = [0xeb, 0x5a, 0xe9, 0x87, 33];
 impl PublicKey {
     /// The address as the Cosmos SDK shows it: `cosmosvalcons1…` with the prefix `cosmos`. Empty if the
     /// prefix is none of bech32.
-    #[must_use]
     pub fn valcons(&self, prefix: &str) -> String {
         encoded(prefix, "valcons", &self.address())
     }
 
     /// The key in Amino's form as tmkms and older tools of the Cosmos SDK show it:
     /// `cosmosvalconspub1…`. `None` for kinds of keys that Amino has none for.
-    #[must_use]
     pub fn valconspub(&self, prefix: &str) -> Option<String> {
         let name = match self.algorithm() {
             Algorithm::Ed25519 => AMINO_ED25519,
@@ -30,7 +28,6 @@ impl PublicKey {
 
     /// The key as the Cosmos SDK writes it in JSON, with the type's protobuf name; what
     /// `simd comet show-validator` prints. `None` for keys that the SDK has no type for.
-    #[must_use]
     pub fn sdk_json(&self) -> Option<String> {
         let name = match self.algorithm() {
             Algorithm::Ed25519 => "/cosmos.crypto.ed25519.PubKey",
@@ -43,7 +40,6 @@ impl PublicKey {
 
     /// The key as CometBFT writes it in JSON (genesis, `priv_validator_key.json`). v2 has another name
     /// than the releases before for keys of the kind secp256k1eth.
-    #[must_use]
     pub fn comet_json(&self, v2: bool) -> String {
         let name = match self.algorithm() {
             Algorithm::Ed25519 => "tendermint/PubKeyEd25519",

@@ -145,7 +145,6 @@ impl Unproven {
 
 impl BootRecordError {
     /// Whether there is a boot record, which this user may not open.
-    #[must_use]
     pub fn is_of_another_user(&self) -> bool {
         let Self::Io { path, source, .. } = self else { return false };
         // In a directory that this user may not enter, nobody can say that there is none.

@@ -55,7 +55,6 @@ impl BootRecordSlot {
     }
 
     /// The name of the file.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }

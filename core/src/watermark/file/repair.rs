@@ -54,7 +54,6 @@ pub const fn sequence_at(time: UnixMillis) -> u64 {
 
 impl ReadFile {
     /// The record in the file, which may not be durable yet.
-    #[must_use]
     pub const fn record(&self) -> &Record {
         &self.stored.record
     }

@@ -14,7 +14,7 @@ pub mod envelope {
         #[prost(message, tag = "1")]
         Hello(super::Hello),
         #[prost(message, tag = "2")]
-        Order(super::Order),
+        ShareRequest(super::ShareRequest),
         #[prost(message, tag = "3")]
         Answer(super::Answer),
         #[prost(message, tag = "4")]
@@ -34,17 +34,17 @@ pub mod envelope {
         #[prost(uint64, tag = "11")]
         Pong(u64),
         #[prost(message, tag = "12")]
-        AskGrant(super::AskGrant),
+        ApprovalRequest(super::ApprovalRequest),
         #[prost(message, tag = "13")]
-        AskFence(super::AskFence),
+        RecoveryRequest(super::RecoveryRequest),
         #[prost(message, tag = "14")]
-        FenceAnswer(super::FenceAnswer),
+        RecoveryAnswer(super::RecoveryAnswer),
         #[prost(message, tag = "15")]
         Standing(super::Standing),
         #[prost(message, tag = "16")]
-        Superseded(super::Life),
+        Superseded(super::SignedIncarnation),
         #[prost(message, tag = "20")]
-        RawOrder(super::RawOrder),
+        RawShareRequest(super::RawShareRequest),
         #[prost(message, tag = "21")]
         RawAnswer(super::RawAnswer),
     }
@@ -78,7 +78,7 @@ pub struct Incarnation {
 }
 /// An incarnation, signed by the member whose it is.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Life {
+pub struct SignedIncarnation {
     #[prost(uint32, tag = "1")]
     pub member: u32,
     #[prost(message, optional, tag = "2")]
@@ -91,24 +91,24 @@ pub struct Life {
     pub signature: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct AskFence {
+pub struct RecoveryRequest {
     /// The sender's own.
     #[prost(message, optional, tag = "1")]
-    pub life: ::core::option::Option<Life>,
+    pub signed: ::core::option::Option<SignedIncarnation>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct FenceAnswer {
+pub struct RecoveryAnswer {
     #[prost(message, optional, tag = "1")]
     pub asked: ::core::option::Option<Incarnation>,
-    #[prost(oneof = "fence_answer::Body", tags = "2, 3")]
-    pub body: ::core::option::Option<fence_answer::Body>,
+    #[prost(oneof = "recovery_answer::Body", tags = "2, 3")]
+    pub body: ::core::option::Option<recovery_answer::Body>,
 }
-/// Nested message and enum types in `FenceAnswer`.
-pub mod fence_answer {
+/// Nested message and enum types in `RecoveryAnswer`.
+pub mod recovery_answer {
     #[derive(Clone, PartialEq, ::prost::Oneof)]
     pub enum Body {
         #[prost(message, tag = "2")]
-        Refused(super::Life),
+        Refused(super::SignedIncarnation),
         #[prost(message, tag = "3")]
         Given(super::Given),
     }
@@ -122,7 +122,7 @@ pub struct Given {
     pub watermarks: ::prost::alloc::vec::Vec<KnownWatermark>,
     /// At most 15. Those that their members have not signed count for nothing.
     #[prost(message, repeated, tag = "3")]
-    pub lives: ::prost::alloc::vec::Vec<Life>,
+    pub incarnations: ::prost::alloc::vec::Vec<SignedIncarnation>,
     /// Bit n is set if member n can have signed, as far as the sender knows. Bit 0 is set if members get shares or lose them
     /// now. 0 from a release whose lists never change: it agrees with nobody.
     /// Bit 16 + n is set if member n has a share of the generation in force.
@@ -182,10 +182,10 @@ pub struct Standing {
     pub birth: u64,
     /// What the sender has recorded of other members, when a link is up.
     #[prost(message, repeated, tag = "4")]
-    pub lives: ::prost::alloc::vec::Vec<Life>,
+    pub incarnations: ::prost::alloc::vec::Vec<SignedIncarnation>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct Order {
+pub struct ShareRequest {
     /// 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub session: ::prost::alloc::vec::Vec<u8>,
@@ -237,9 +237,9 @@ pub mod carried {
         Named(::prost::alloc::vec::Vec<u8>),
     }
 }
-/// Where the key is whole: asks for the grant of these bytes to the sender.
+/// Where the key is whole: asks for the approval of these bytes to the sender.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct AskGrant {
+pub struct ApprovalRequest {
     /// 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub session: ::prost::alloc::vec::Vec<u8>,
@@ -261,7 +261,7 @@ pub struct AskGrant {
 }
 /// Bytes that are no vote. The receiver checks that for itself, and that its own settings allow it.
 #[derive(Clone, PartialEq, ::prost::Message)]
-pub struct RawOrder {
+pub struct RawShareRequest {
     /// 16 bytes.
     #[prost(bytes = "vec", tag = "1")]
     pub session: ::prost::alloc::vec::Vec<u8>,
@@ -276,11 +276,11 @@ pub struct RawOrder {
     /// 1 to 16, each id once.
     #[prost(message, repeated, tag = "7")]
     pub sets: ::prost::alloc::vec::Vec<SigningSet>,
-    #[prost(oneof = "raw_order::Message", tags = "5, 6")]
-    pub message: ::core::option::Option<raw_order::Message>,
+    #[prost(oneof = "raw_share_request::Message", tags = "5, 6")]
+    pub message: ::core::option::Option<raw_share_request::Message>,
 }
-/// Nested message and enum types in `RawOrder`.
-pub mod raw_order {
+/// Nested message and enum types in `RawShareRequest`.
+pub mod raw_share_request {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Message {
         /// At most 1 MiB.
@@ -437,11 +437,11 @@ pub mod answer {
         #[prost(enumeration = "super::Failure", tag = "5")]
         Failed(i32),
         #[prost(message, tag = "6")]
-        Grant(super::Grant),
+        Approval(super::Approval),
     }
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
-pub struct Grant {
+pub struct Approval {
     #[prost(uint32, tag = "1")]
     pub coordinator: u32,
     /// SHA-256 of key, sign bytes and the extension's digest.

@@ -1,8 +1,8 @@
 //! Whole keys: one trait with three implementations.
 //!
 //! A [`WholeKey`] signs only with a [`Permit`], which is made of a receipt. For votes and proposals
-//! that is a [`Granted`], which needs a complete set of grants from one session (I7), with the
-//! receipt of the own watermark among them (I3). For a node alone its own grant is the complete set.
+//! that is a [`Approved`], which needs a complete set of approvals from one session (I7), with the
+//! receipt of the own watermark among them (I3). For a node alone its own approval is the complete set.
 //! Raw bytes need a [`RawAllowed`](crate::privval::RawAllowed). Bytes of gRPC clients need a
 //! [`ServiceMessage`], which exists only for keys that no chain uses.
 //!
@@ -33,7 +33,7 @@ mod tests_support;
 
 use crate::types::PublicKey;
 
-pub use cosigner_core::grants::{GrantSet, Granted, Granting, content_hash};
+pub use cosigner_core::approvals::{ApprovalSet, Approved, Approving, content_hash};
 pub use fault::KeyFault;
 #[cfg(fuzzing)]
 #[doc(hidden)]

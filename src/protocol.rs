@@ -1,4 +1,4 @@
-//! The messages between cosigners: requests for shares and grants, their answers, and the identity
+//! The messages between cosigners: requests for shares and approvals, their answers, and the identity
 //! of the sender. This module uses no sockets.
 
 mod certificates;

@@ -7,7 +7,7 @@
 //!
 //! - [`Participant`]: the member's side, in `cosigner-core`. Rule, watermark, nonces, shares.
 //! - [`coordinator`](Coordinator): the leader's side. It orders requests, chooses signing sets and
-//!   aggregates shares. For a whole key it collects grants.
+//!   aggregates shares. For a whole key it collects approvals.
 //! - `raw`: signatures over raw bytes that cannot be a vote. They take a path of their own.
 //! - [`route`]: which member coordinates a request.
 //! - [`Engine`]: one node's participant and coordinator, and the messages between them and others.

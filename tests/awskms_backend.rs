@@ -12,7 +12,7 @@ use cosigner::backend::{AwsKmsSource, Backends, KeyFault, OpenError, Permit, Sou
 use cosigner::types::{Algorithm, PublicKey, Signature, Verifier};
 use serde_json::json;
 
-use crate::support::granted;
+use crate::support::approved;
 use crate::support::kms_fault::{self, Call, KmsFault};
 use crate::support::ministack::Ministack;
 
@@ -68,8 +68,8 @@ fn holds(key: &PublicKey, message: &[u8], signature: Option<&Signature>) {
 fn sign(key: &mut dyn WholeKey, height: i64) -> Result<(), KeyFault> {
     let dir = tempfile::tempdir().unwrap();
     let extension = Some(b"extension".to_vec());
-    let case = granted::precommit(dir.path(), key.public_key(), height, extension);
-    let signed = key.sign(Permit::Granted(case.granted))?;
+    let case = approved::precommit(dir.path(), key.public_key(), height, extension);
+    let signed = key.sign(Permit::Approved(case.approved))?;
     holds(key.public_key(), &case.vote, signed.vote.as_ref());
     holds(key.public_key(), &case.extension.unwrap(), signed.extension.as_ref());
     Ok(())

@@ -87,7 +87,7 @@ fn judge(mut cluster: Cluster, load: Load, eras: &Eras, figures: &mut Figures) -
     figures.add("votes denied", seen.denied);
     figures.add("votes failed", seen.failed);
     figures.add("votes not answered in 1 s", seen.silent);
-    figures.add("shares or grants given", u64::try_from(given).unwrap());
+    figures.add("shares or approvals given", u64::try_from(given).unwrap());
     figures.add("double signs", 0);
     seen
 }

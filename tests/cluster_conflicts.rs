@@ -170,7 +170,7 @@ fn never_signs_two_blocks(shape: Shape, trouble: Trouble) {
     }
     let asked = heights() * KINDS.len();
     println!(
-        "{} of {asked} steps signed, {} shares or grants given, {troubles} members in trouble",
+        "{} of {asked} steps signed, {} shares or approvals given, {troubles} members in trouble",
         signed.len(),
         given.len(),
     );

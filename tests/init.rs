@@ -103,14 +103,14 @@ fn makes_a_home_for_each_member_of_a_cluster_around_one_key() {
 }
 
 #[test]
-fn a_member_of_a_cluster_loads_with_the_grants_of_a_majority() {
+fn a_member_of_a_cluster_loads_with_the_approvals_of_a_majority() {
     for (cosigners, needed) in [(2, 2), (3, 2)] {
         let ceremony = Ceremony::new();
         run(&ceremony.init_args(cosigners)).done();
         let loaded = load(&Home::new(&ceremony.home(1)), &Overrides::default()).unwrap();
         let chain = &loaded.chains[&ChainId::new(CHAIN).unwrap()];
-        let LoadedKey::Whole { grants, .. } = &chain.key else { panic!("a share") };
-        assert_eq!((grants.t(), usize::from(grants.n())), (needed, cosigners));
+        let LoadedKey::Whole { approvals, .. } = &chain.key else { panic!("a share") };
+        assert_eq!((approvals.t(), usize::from(approvals.n())), (needed, cosigners));
         assert_eq!(loaded.membership.unwrap().cluster.members().len(), cosigners);
     }
 }
@@ -493,7 +493,7 @@ fn a_member_list_with_fewer_members_is_refused() {
     let (kept, rest) = text.split_once("[[member]]\nid = 3").unwrap();
     let (_, key) = rest.split_once("[[key]]").unwrap();
     fs::write(&path, format!("{kept}[[key]]{key}")).unwrap();
-    // With two of two members the grants of one more would be missing, with one it would sign alone.
+    // With two of two members the approvals of one more would be missing, with one it would sign alone.
     ceremony.check(1).refused(3, &["cluster.toml"]);
 }
 

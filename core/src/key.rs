@@ -22,13 +22,13 @@ pub struct ChainKey {
     pub public_key: PublicKey,
     /// The same, decoded.
     pub verifier: Verifier,
-    /// t of n: how many shares a signature needs, or how many grants a whole key.
+    /// t of n: how many shares a signature needs, or how many approvals a whole key.
     pub threshold: Threshold,
     /// Hash of members and key, included in every request to a member.
     pub setup: SetupHash,
     /// The generation of the shares; 0 for a whole key.
     pub generation: u32,
-    /// All members that give shares or grants.
+    /// All members that give shares or approvals.
     pub members: BTreeSet<MemberId>,
     /// How the validators of this chain speak, and what the settings let them request.
     pub dialect: Dialect,
@@ -55,11 +55,11 @@ pub struct WholeKeyInfo {
     pub chain: ChainId,
     /// The validator's public key.
     pub public_key: PublicKey,
-    /// Grants that it needs: ⌊n/2⌋+1 of n, or 1 of 1 for a node alone (I7).
-    pub grants: Threshold,
+    /// Approvals that it needs: ⌊n/2⌋+1 of n, or 1 of 1 for a node alone (I7).
+    pub approvals: Threshold,
     /// Hash of members and key.
     pub setup: SetupHash,
-    /// All members that give grants.
+    /// All members that give approvals.
     pub members: BTreeSet<MemberId>,
     /// Most bytes that its backend signs. `None` without a limit.
     pub message_limit: Option<usize>,
@@ -71,13 +71,15 @@ pub enum ChainKeyError {
     /// The member list contains no shares for the key.
     #[error("the key of chain {0} is not split into shares")]
     Whole(ChainId),
-    /// The threshold of the grants does not match the number of members (I7).
-    #[error("the key of chain {chain} takes {grants} grants, but there are {members} members")]
+    /// The threshold of the approvals does not match the number of members (I7).
+    #[error(
+        "the key of chain {chain} takes {approvals} approvals, but there are {members} members"
+    )]
     Majority {
         /// The chain.
         chain: ChainId,
-        /// Grants of members.
-        grants: Threshold,
+        /// Approvals of members.
+        approvals: Threshold,
         /// Members.
         members: usize,
     },
@@ -148,13 +150,13 @@ impl ChainKey {
         })
     }
 
-    /// A whole key. Its backend signs only with the receipt of a complete set of grants.
+    /// A whole key. Its backend signs only with the receipt of a complete set of approvals.
     /// Fails if the public key does not decode, or if fewer than a majority of all members would be enough (I7).
     pub fn whole(info: WholeKeyInfo) -> Result<Self, ChainKeyError> {
-        let WholeKeyInfo { chain, public_key, grants, setup, members, message_limit } = info;
-        if usize::from(grants.n()) != members.len() {
+        let WholeKeyInfo { chain, public_key, approvals, setup, members, message_limit } = info;
+        if usize::from(approvals.n()) != members.len() {
             let (chain, members) = (chain.clone(), members.len());
-            return Err(ChainKeyError::Majority { chain, grants, members });
+            return Err(ChainKeyError::Majority { chain, approvals, members });
         }
         let verifier = Verifier::new(&public_key)
             .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
@@ -163,7 +165,7 @@ impl ChainKey {
             id: public_key.id(),
             public_key,
             verifier,
-            threshold: grants,
+            threshold: approvals,
             setup,
             generation: 0,
             members,
@@ -218,7 +220,7 @@ impl ChainKey {
         self.split.as_ref().ok_or(FrostError::NoSigners)
     }
 
-    /// Whether the key is whole, so that it needs grants instead of shares.
+    /// Whether the key is whole, so that it needs approvals instead of shares.
     pub const fn is_whole(&self) -> bool {
         self.split.is_none()
     }

@@ -3,9 +3,9 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod access;
+pub mod approvals;
 pub mod frost;
 pub mod fs;
-pub mod grants;
 pub mod key;
 pub mod participant;
 pub mod privval;

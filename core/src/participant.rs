@@ -1,5 +1,5 @@
 //! The member's side: takes the nonces, applies the rule, and holds the shares back until the
-//! watermark is on disk. For a whole key, the member gives a grant in place of a share
+//! watermark is on disk. For a whole key, the member gives an approval in place of a share
 //! (`approvals`).
 //!
 //! A share request passes through three functions. [`Participant::admit`] applies the rule and
@@ -31,7 +31,7 @@ use crate::types::{
     ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, always_meet,
 };
 use crate::watermark::{Decision, Denial, JumpLimit, ObservedHeight, Record, Watermarked, decide};
-pub use approvals::Granting;
+pub use approvals::Approving;
 use extension_cache::ExtensionCache;
 use nonce_pool::NoncePool;
 pub use nonce_pool::POOL_TARGET;
@@ -112,7 +112,7 @@ struct ChainState {
     observed: Option<ObservedHeight>,
     pending: Vec<PendingResponse>,
     extensions: Extensions,
-    /// A write failed. The chain gives no more shares or grants.
+    /// A write failed. The chain gives no more shares or approvals.
     stopped: bool,
 }
 
@@ -123,7 +123,7 @@ struct Extensions {
 }
 
 impl Participant {
-    /// Creates the participant for the chains of which this member holds a share or may grant.
+    /// Creates the participant for the chains of which this member holds a share or may approve.
     pub fn new(
         me: MemberId,
         incarnation: Incarnation,

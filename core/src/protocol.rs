@@ -109,10 +109,10 @@ pub enum Carried {
     Named([u8; 32]),
 }
 
-/// A request for a grant of the use of a whole key (I7).
+/// A request for an approval of the use of a whole key (I7).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApprovalRequest {
-    /// The session in which grants are collected. Each one has its own id.
+    /// The session in which approvals are collected. Each one has its own id.
     pub session: SessionId,
     /// The chain.
     pub chain: ChainId,
@@ -148,24 +148,24 @@ pub struct Signer {
     pub commitment: RawCommitment,
 }
 
-/// A member's answer to one request for shares or a grant.
+/// A member's answer to one request for shares or an approval.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Answer {
     /// The signing session.
     pub session: SessionId,
-    /// The signing sets that this answers. Empty for a request for a grant.
+    /// The signing sets that this answers. Empty for a request for an approval.
     pub sets: Vec<u32>,
     /// Shares, or why not.
     pub body: AnswerBody,
 }
 
-/// The shares or the grant, or why there is none.
+/// The shares or the approval, or why there is none.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AnswerBody {
     /// One share for each set.
     Shares(Vec<SetShare>),
     /// A whole key may be used.
-    Grant(Grant),
+    Approval(Approval),
     /// The rule said no.
     Denied(Denial),
     /// It could not.
@@ -173,10 +173,10 @@ pub enum AnswerBody {
 }
 
 impl AnswerBody {
-    /// Why there is no share or grant, in a word; empty if there is one.
+    /// Why there is no share or approval, in a word; empty if there is one.
     pub const fn refusal(&self) -> &'static str {
         match self {
-            Self::Shares(_) | Self::Grant(_) => "",
+            Self::Shares(_) | Self::Approval(_) => "",
             Self::Denied(denial) => denial.reason(),
             Self::Failed(Failure::Busy) => "busy",
             Self::Failed(Failure::State) => "disk",
@@ -190,12 +190,12 @@ impl AnswerBody {
 /// A member's statement that its rule has agreed to these bytes and that its watermark is on disk
 /// (I7).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Grant {
+pub struct Approval {
     /// The member that asked, identified by the certificate of the link.
     pub coordinator: MemberId,
     /// Hash of the key, the sign bytes and the extension.
     pub content: [u8; 32],
-    /// The incarnation of the member that grants (I8).
+    /// The incarnation of the member that approves (I8).
     pub incarnation: Incarnation,
 }
 

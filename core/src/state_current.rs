@@ -14,7 +14,7 @@ use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, fi
 /// The name of a member's incarnation records among the files of a boot record.
 pub const INCARNATIONS: &str = "incarnations";
 
-/// Receipt that the disk holds what this member last agreed to. No share and no grant is made without it.
+/// Receipt that the disk holds what this member last agreed to. No share and no approval is made without it.
 ///
 /// ```
 /// # use cosigner_core::state_current::StateCurrent;

@@ -113,7 +113,7 @@ mod known_tests {
     use std::os::unix::fs::PermissionsExt as _;
 
     use super::*;
-    use crate::backend::tests_support::{comet_key_file, grant};
+    use crate::backend::tests_support::{approval, comet_key_file};
     use crate::backend::{FileSource, Permit};
     use crate::types::Algorithm;
 
@@ -133,8 +133,8 @@ mod known_tests {
         let mut key = backends.open_known(&source, &public_key).unwrap();
         assert_eq!(*key.public_key(), public_key);
         assert_eq!(key.health().unwrap_err().word(), "not_found");
-        let granted = || grant(&public_key, 5, None).0;
-        assert_eq!(key.sign(Permit::Granted(granted())).unwrap_err().word(), "not_found");
+        let approved = || approval(&public_key, 5, None).0;
+        assert_eq!(key.sign(Permit::Approved(approved())).unwrap_err().word(), "not_found");
         // Half of it, one that others can read, and another one: each is named, none is used.
         put(text.split_at(40).0, 0o600);
         assert_eq!(key.health().unwrap_err().word(), "unfit");
@@ -144,7 +144,7 @@ mod known_tests {
         assert_eq!(key.health().unwrap_err().word(), "wrong_key");
         put(&text, 0o600);
         key.health().unwrap();
-        key.sign(Permit::Granted(granted())).unwrap();
+        key.sign(Permit::Approved(approved())).unwrap();
         // In memory now.
         fs::remove_file(&path).unwrap();
         key.health().unwrap();

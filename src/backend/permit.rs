@@ -1,14 +1,14 @@
 //! What a whole key may sign, and the signatures that come of it.
 
-use super::{Granted, KeyFault, ServiceMessage, ToSign};
+use super::{Approved, KeyFault, ServiceMessage, ToSign};
 use crate::privval::RawAllowed;
 use crate::types::{PublicKey, Signature};
 
 /// The receipt for one use of a whole key. There is no other way to its signatures.
 #[derive(Debug)]
 pub enum Permit<'m> {
-    /// A vote or proposal with its extension, granted by a quorum (I7).
-    Granted(Granted),
+    /// A vote or proposal with its extension, approved by a quorum (I7).
+    Approved(Approved),
     /// Raw bytes, which cannot be a vote.
     Raw(RawAllowed),
     /// The message of a gRPC client, for a key that no chain uses.
@@ -32,8 +32,8 @@ impl Permit<'_> {
     pub fn messages(&self, key: &PublicKey) -> Result<[Option<ToSign<'_>>; 3], KeyFault> {
         let to_sign = |bytes| ToSign::of(key.algorithm(), bytes);
         Ok(match self {
-            Self::Granted(granted) => {
-                [granted.vote(), granted.extension(), granted.non_rp()].map(|it| it.map(to_sign))
+            Self::Approved(approved) => {
+                [approved.vote(), approved.extension(), approved.non_rp()].map(|it| it.map(to_sign))
             }
             Self::Raw(allowed) => [Some(to_sign(allowed.as_bytes())), None, None],
             Self::Service(message) => [Some(message.to_sign(key)?), None, None],

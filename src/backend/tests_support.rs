@@ -1,13 +1,13 @@
 //! What the tests of all backends need: receipts and keys.
 
-#[path = "../../tests/support/granted.rs"]
-pub(super) mod granted;
+#[path = "../../tests/support/approved.rs"]
+pub(super) mod approved;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 
-use self::granted::Case;
-use super::Granted;
+use self::approved::Case;
+use super::Approved;
 use crate::privval::{Dialect, RawAllowed, RawBytes, RawMessage};
 use crate::types::{Algorithm, ChainId, PublicKey};
 
@@ -15,16 +15,17 @@ pub(super) fn chain() -> ChainId {
     ChainId::new("test-chain-1").unwrap()
 }
 
-/// A grant of one of one, and the bytes that it must contain: the vote's and the extension's.
-pub(super) fn grant(
+/// An approval of one of one, and the bytes that it must contain: the vote's and the extension's.
+pub(super) fn approval(
     key: &PublicKey,
     height: i64,
     extension: Option<&[u8]>,
-) -> (Granted, Vec<u8>, Option<Vec<u8>>) {
+) -> (Approved, Vec<u8>, Option<Vec<u8>>) {
     let dir = tempfile::tempdir().unwrap();
     let extension = extension.map(<[u8]>::to_vec);
-    let Case { granted, vote, extension } = granted::precommit(dir.path(), key, height, extension);
-    (granted, vote, extension)
+    let Case { approved, vote, extension } =
+        approved::precommit(dir.path(), key, height, extension);
+    (approved, vote, extension)
 }
 
 pub(super) fn key_pair(algorithm: Algorithm, seed: u8) -> (Vec<u8>, PublicKey) {

@@ -10,12 +10,12 @@ use super::{KeyFault, ToSign};
 use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 
 /// The test message. It is signed at each connect before the first use of the key, and as a health
-/// check of tokens that offer no other. This is the only text that is signed without a [`Granted`].
+/// check of tokens that offer no other. This is the only text that is signed without a [`Approved`].
 /// It cannot be a message of any chain: sign bytes begin with their own length, while this begins
 /// with 99 and has only 27 bytes after it. It is no protobuf message without that prefix either,
 /// because its first tag (field 12) has a deprecated wire type.
 ///
-/// [`Granted`]: super::Granted
+/// [`Approved`]: super::Approved
 pub(super) const TEST_MESSAGE: &[u8] = b"cosigner: is this key there?";
 
 /// Prepares a public key to verify signatures.

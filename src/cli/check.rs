@@ -192,15 +192,15 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
         let watermark = watermark(&opened.watermark);
         let key = match (&opened.key, &opened.settings.key) {
             (LoadedKey::Share(share), _) => share.threshold.to_string(),
-            (LoadedKey::Whole { grants, .. }, KeySource::Whole(source)) => {
+            (LoadedKey::Whole { approvals, .. }, KeySource::Whole(source)) => {
                 let reached = reached(faults, &Whose::Chain(chain.clone()));
                 let key = format!("whole key ({}) {reached}", source.name());
-                match (grants.t(), grants.n()) {
+                match (approvals.t(), approvals.n()) {
                     (_, 1) => key,
                     (t, n) => format!("{key}, {t} of {n} must agree"),
                 }
             }
-            (LoadedKey::Whole { grants, .. }, KeySource::Threshold) => grants.to_string(),
+            (LoadedKey::Whole { approvals, .. }, KeySource::Threshold) => approvals.to_string(),
         };
         let _ = writeln!(text, "chain {chain}: {key}, {watermark}");
         let address = hex::encode_upper(opened.public_key.address());

@@ -148,7 +148,7 @@ fn alone(args: &Args, request: KeyRequest<'_>, home: &Home) -> Result<String, Fa
 fn cluster(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
     let source = request.key.source(Paths::AsGiven)?;
     let mut warnings = Vec::new();
-    let grants = args.majority()?;
+    let approvals = args.majority()?;
     let cosigners = cosigners(&args.cosigners, "both go down with it", &mut warnings)?;
     let out = args.out();
     check_out(out)?;
@@ -156,7 +156,7 @@ fn cluster(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
     super::warn(&warnings);
     let cluster = NewCluster { out, cosigners, key };
     let written = cluster.write(cluster.key.listed(), &BTreeMap::new())?;
-    Ok(report::cluster(&cluster, &source, grants, &written))
+    Ok(report::cluster(&cluster, &source, approvals, &written))
 }
 
 impl Args {

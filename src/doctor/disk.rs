@@ -60,7 +60,7 @@ pub fn look_at_disk(state: &Path, witness: Option<&Path>) -> Vec<Finding> {
         },
         file_system(state, &mounts),
         free_space(state),
-        witness_place(witness, &mounts),
+        boot_record_place(witness, &mounts),
     ]
 }
 
@@ -215,7 +215,7 @@ fn room(state: &Path, free: u64) -> Finding {
 }
 
 /// Checks where the witness is, which lets a restarted node sign without waiting for others.
-fn witness_place(place: Option<&Path>, mounts: &str) -> Finding {
+fn boot_record_place(place: Option<&Path>, mounts: &str) -> Finding {
     let remedy = "keep `RuntimeDirectory=cosigner` in the unit, as the package's has it, or set `witness_dir`: \
                   docs/restarts.md";
     let Some(place) = place else {
@@ -311,10 +311,10 @@ mod tests {
     }
 
     #[test]
-    fn a_witness_has_to_be_in_memory() {
-        let place = |path: &str| witness_place(Some(Path::new(path)), MOUNTS);
+    fn a_boot_record_has_to_be_in_memory() {
+        let place = |path: &str| boot_record_place(Some(Path::new(path)), MOUNTS);
         assert_eq!(place("/dev/shm/cosigner").level, Level::Ok);
         assert_eq!(place("/var/lib/nowhere").level, Level::Warning);
-        assert_eq!(witness_place(None, MOUNTS).level, Level::Warning);
+        assert_eq!(boot_record_place(None, MOUNTS).level, Level::Warning);
     }
 }

@@ -93,7 +93,7 @@ pub struct MemberAnswer {
     /// How long after the first message of the session, in microseconds; absent without an answer.
     #[prost(uint32, optional, tag = "2")]
     pub after_us: Option<u32>,
-    /// Why it gave no share or grant, in a word; empty if it did.
+    /// Why it gave no share or approval, in a word; empty if it did.
     #[prost(string, tag = "3")]
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub refused: String,

@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_start_without_its_service_finds_the_witness_where_the_service_had_it() {
+    fn a_start_without_its_service_finds_the_boot_record_where_the_service_had_it() {
         let root = tempfile::tempdir().unwrap();
         let home = Home::new(root.path());
         fs::create_dir(home.state()).unwrap();

@@ -149,7 +149,7 @@ impl Home {
             other => other,
         })?;
         let mut settings = Settings::parse(&text, &file, &self.root)?;
-        // I7: without its [node] a member would use the whole key without anybody's grant.
+        // I7: without its [node] a member would use the whole key without anybody's approval.
         let of_member = [self.cluster_toml(), self.keys(), self.state_db()];
         if settings.node.is_none()
             && let Some(trace) = of_member.into_iter().find(|path| path.exists())

@@ -40,7 +40,7 @@ const OWNER: &[u8] = b"owner";
 pub struct StoredIncarnations {
     /// This disk's present one.
     pub own: Incarnation,
-    /// The highest recorded of each other member: orders that name a lower one get nothing.
+    /// The highest recorded of each other member: share requests that name a lower one get nothing.
     pub recorded: BTreeMap<MemberId, SignedIncarnation>,
     /// What the boot record must hold, too; `None` before the first state recovery.
     pub tag: Option<Tag>,

@@ -128,9 +128,9 @@ pub enum LoadedKey {
     Whole {
         /// The key. Its calls block.
         key: Box<dyn WholeKey>,
-        /// How many grants it takes to use it, of how many members (I7): 1 of 1 alone.
-        grants: Threshold,
-        /// Hash of the members and of this key, named in every order.
+        /// How many approvals it takes to use it, of how many members (I7): 1 of 1 alone.
+        approvals: Threshold,
+        /// Hash of the members and of this key, named in every share request.
         setup: SetupHash,
     },
 }
@@ -353,7 +353,7 @@ fn join(
         };
         stored.unserved.insert(chain.clone(), shares);
     }
-    // I6: an edit of the member list does not turn a split key into a whole one with fewer grants.
+    // I6: an edit of the member list does not turn a split key into a whole one with fewer approvals.
     for chain in settings.chains.iter().filter(|chain| chain.key != KeySource::Threshold) {
         let listed = cluster.keys().get(&chain.id);
         if let Some(listed) = listed
@@ -425,11 +425,11 @@ fn whole_key_of_cluster(
     };
     // I6, I7: more than half of all members, counted in the sealed list.
     let members = u16::try_from(cluster.members().len()).unwrap_or(u16::MAX);
-    let grants = Threshold::majority(members).map_err(|_| unusable())?;
+    let approvals = Threshold::majority(members).map_err(|_| unusable())?;
     let key = open_key(backends, id, source, Some(&listed.public_key))?;
-    // The members of a cluster may share a file; none of them signs without the others' grants.
+    // The members of a cluster may share a file; none of them signs without the others' approvals.
     let key = LockedKey::take(source, Sharing::Members, key)?;
-    Ok((listed.public_key.clone(), LoadedKey::Whole { key, grants, setup }))
+    Ok((listed.public_key.clone(), LoadedKey::Whole { key, approvals, setup }))
 }
 
 /// The settings of a node alone have no such chain.
@@ -450,7 +450,7 @@ fn whole_key_alone(
     // Nobody else is asked, so nobody compares it.
     let setup = SetupHash([0; 32]);
     let key = LockedKey::take(source, Sharing::Nobody, key)?;
-    Ok((public_key, LoadedKey::Whole { key, grants: Threshold::ALONE, setup }))
+    Ok((public_key, LoadedKey::Whole { key, approvals: Threshold::ALONE, setup }))
 }
 
 fn open_key(

@@ -26,7 +26,7 @@ use crate::watermark::{FileError, ReadFile, Record, WatermarkFile, Watermarked, 
 #[derive(Clone)]
 pub(super) struct KeyFacts {
     pub(super) public_key: PublicKey,
-    /// How many shares or grants a signature needed at the start, and of how many members.
+    /// How many shares or approvals a signature needed at the start, and of how many members.
     pub(super) first_threshold: Threshold,
     /// The backend, as named in `cosigner.toml`.
     pub(super) backend: &'static str,
@@ -43,7 +43,7 @@ pub(super) struct KeyFacts {
 }
 
 impl KeyFacts {
-    /// How many shares or grants a signature needs now, and of how many members.
+    /// How many shares or approvals a signature needs now, and of how many members.
     pub(super) fn threshold(&self, chain: &ChainId, snapshot: &Snapshot) -> Threshold {
         let now = snapshot.chains.get(chain).and_then(|chain| chain.threshold);
         now.unwrap_or(self.first_threshold)
@@ -110,7 +110,7 @@ impl ChainParts {
                 let listed = listed.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
                 ChainKey::new(me, listed, share.key_hash, share.share)?
             }
-            LoadedKey::Whole { key, grants, setup } => {
+            LoadedKey::Whole { key, approvals, setup } => {
                 let members = match cluster {
                     Some(cluster) => cluster.members().keys().copied().collect(),
                     None => BTreeSet::from([me]),
@@ -119,7 +119,7 @@ impl ChainParts {
                 let info = WholeKeyInfo {
                     chain: chain.clone(),
                     public_key: public_key.clone(),
-                    grants,
+                    approvals,
                     setup,
                     members,
                     message_limit,

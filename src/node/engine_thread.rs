@@ -353,9 +353,9 @@ impl EngineThread {
                         known.insert(member, raft_generation) != Some(raft_generation)
                     });
                 }
-                Effect::UseKey { chain, granted } => {
+                Effect::UseKey { chain, approved } => {
                     let key = self.threads.keys.get_mut(&chain);
-                    let result = key.map_or(Some(Err(no_thread())), |key| key.use_key(granted));
+                    let result = key.map_or(Some(Err(no_thread())), |key| key.use_key(approved));
                     used.extend(result.map(|result| (chain, result)));
                 }
                 Effect::SignRaw { chain, allowed } => {

@@ -263,7 +263,8 @@ mod tests {
     }
 
     #[test]
-    fn what_a_fence_finds_never_lowers_a_file_of_a_chain_in_no_settings_be_it_missing_or_damaged() {
+    fn what_a_recovery_finds_never_lowers_a_file_of_a_chain_in_no_settings_be_it_missing_or_damaged()
+     {
         let chain = ChainId::new("dormant-1").unwrap();
         let key = KeyId::from_bytes([8; 32]);
         for case in ["missing", "whole", "one slot damaged", "empty"] {

@@ -8,7 +8,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tracing::warn;
 
 use super::event::Event;
-use crate::backend::{Granted, KeyFault, Permit, Signatures, WholeKey};
+use crate::backend::{Approved, KeyFault, Permit, Signatures, WholeKey};
 use crate::privval::RawAllowed;
 use crate::signing::Input;
 use crate::types::ChainId;
@@ -30,7 +30,7 @@ const FINISHING: Duration = Duration::from_millis(500);
 
 /// A request to a key. Each holds the receipt that permits it (I7).
 enum Job {
-    Granted(Granted),
+    Approved(Approved),
     Raw(RawAllowed),
 }
 
@@ -61,11 +61,11 @@ impl KeyThread {
 
     /// Signs at once if the key is in memory and the message short. Otherwise returns `None`, and
     /// the key's thread reports the result.
-    pub(super) fn use_key(&mut self, granted: Granted) -> Option<Result<Signatures, KeyFault>> {
-        if let Some(key) = self.at_once.as_mut().filter(|_| granted.longest() <= SHORT_BYTES) {
-            return Some(key.sign(Permit::Granted(granted)));
+    pub(super) fn use_key(&mut self, approved: Approved) -> Option<Result<Signatures, KeyFault>> {
+        if let Some(key) = self.at_once.as_mut().filter(|_| approved.longest() <= SHORT_BYTES) {
+            return Some(key.sign(Permit::Approved(approved)));
         }
-        self.jobs.send(Job::Granted(granted)).err().map(|_| Err(no_thread()))
+        self.jobs.send(Job::Approved(approved)).err().map(|_| Err(no_thread()))
     }
 
     /// Hands raw bytes to the key's thread. Returns `false` if the thread has ended.
@@ -134,8 +134,8 @@ fn serve(
                 let result = key.sign(Permit::Raw(allowed)).and_then(Signatures::single);
                 (result.is_err(), Input::KeyUsedRaw { chain: chain.clone(), result })
             }
-            Ok(Job::Granted(granted)) => {
-                let result = key.sign(Permit::Granted(granted));
+            Ok(Job::Approved(approved)) => {
+                let result = key.sign(Permit::Approved(approved));
                 (result.is_err(), Input::KeyUsed { chain: chain.clone(), result })
             }
             Err(RecvTimeoutError::Timeout) => {

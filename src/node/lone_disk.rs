@@ -364,7 +364,7 @@ mod tests {
     use crate::watermark::{Record, Tag};
 
     #[test]
-    fn a_node_alone_does_not_start_beside_a_witness_that_it_may_not_read() {
+    fn a_node_alone_does_not_start_beside_a_boot_record_that_it_may_not_read() {
         let dir = tempfile::tempdir_in("/dev/shm").unwrap();
         let path = dir.path().join("witness");
         let opened = || {
@@ -378,7 +378,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_alone_is_known_by_every_witness_of_its_files_whatever_chains_it_had() {
+    fn a_node_alone_is_known_by_every_boot_record_of_its_files_whatever_chains_it_had() {
         let dir = tempfile::tempdir().unwrap();
         let memory = tempfile::tempdir_in("/dev/shm").unwrap();
         let home = Home::new(dir.path());

@@ -698,7 +698,7 @@ mod tests {
     use crate::signing::tests::starts::{proven, unproven};
 
     #[tokio::test]
-    async fn a_fence_begins_an_incarnation_above_all_before_and_a_proven_start_keeps_its_own() {
+    async fn a_recovery_begins_an_incarnation_above_all_before_and_a_proven_start_keeps_its_own() {
         let dir = tempfile::tempdir().unwrap();
         let membership = membership(dir.path());
         let (cluster, state, own) =

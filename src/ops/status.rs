@@ -146,7 +146,7 @@ pub struct ChainStatus {
     pub address: String,
     /// The same address in the chain's form: `cosmosvalcons1…`.
     pub valcons: String,
-    /// Shares or grants that a signature needs.
+    /// Shares or approvals that a signature needs.
     pub threshold: u16,
     /// Members that give them.
     pub members: u16,

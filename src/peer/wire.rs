@@ -168,8 +168,8 @@ pub(super) fn commitments_of(bytes: usize) -> Envelope {
 #[cfg(test)]
 pub(super) fn empty_signers(count: usize) -> Envelope {
     let set = pb::SigningSet { id: 0, signers: vec![pb::Signer::default(); count] };
-    let order = pb::Order { sets: vec![set], ..pb::Order::default() };
-    Envelope { body: Some(pb::envelope::Body::Order(order)) }
+    let order = pb::ShareRequest { sets: vec![set], ..pb::ShareRequest::default() };
+    Envelope { body: Some(pb::envelope::Body::ShareRequest(order)) }
 }
 
 /// For tests/fuzz: decodes a message from this member of the list as a link does.

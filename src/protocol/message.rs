@@ -44,9 +44,9 @@ impl Hello {
 pub enum Message {
     /// Coordinator to member: give shares of a signature over these fields.
     ShareRequest(ShareRequest),
-    /// Coordinator to member: grant the use of a whole key for these fields.
+    /// Coordinator to member: approve the use of a whole key for these fields.
     ApprovalRequest(ApprovalRequest),
-    /// Member to coordinator: shares or a grant, or why not.
+    /// Member to coordinator: shares or an approval, or why not.
     Answer(Answer),
     /// Coordinator to member: give shares of a signature over these raw bytes.
     RawShareRequest(RawShareRequest),
@@ -199,7 +199,7 @@ pub type RecoveryBody = cosigner_core::protocol::RecoveryBody<SignedIncarnation>
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Standing {
     pub incarnation: Incarnation,
-    /// Whether it gives shares and grants (I8).
+    /// Whether it gives shares and approvals (I8).
     pub state_current: bool,
     pub raft_generation: u64,
     /// Its own incarnation, if its disk is current, and those of others that it has recorded, each signed by its member. Only when

@@ -8,8 +8,8 @@ use std::fmt;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Misbehaviour {
     WrongShare,
-    /// A grant for other bytes, another coordinator or another incarnation.
-    WrongGrant,
+    /// An approval for other bytes, another coordinator or another incarnation.
+    WrongApproval,
     /// A signature that does not verify, forwarded as a valid one.
     WrongSignature,
     UnaskedAnswer,
@@ -45,7 +45,7 @@ pub enum Misbehaviour {
 impl Misbehaviour {
     pub const ALL: [Self; 19] = [
         Self::WrongShare,
-        Self::WrongGrant,
+        Self::WrongApproval,
         Self::WrongSignature,
         Self::UnaskedAnswer,
         Self::Late,
@@ -69,7 +69,7 @@ impl Misbehaviour {
     pub const fn name(self) -> &'static str {
         match self {
             Self::WrongShare => "wrong_share",
-            Self::WrongGrant => "wrong_grant",
+            Self::WrongApproval => "wrong_grant",
             Self::WrongSignature => "wrong_signature",
             Self::UnaskedAnswer => "unasked_answer",
             Self::Late => "late",
@@ -106,7 +106,7 @@ impl fmt::Display for Misbehaviour {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::WrongShare => "it sent a share that does not verify",
-            Self::WrongGrant => "it sent an invalid grant",
+            Self::WrongApproval => "it sent an invalid grant",
             Self::WrongSignature => "it forwarded a signature that does not verify",
             Self::UnaskedAnswer => "it sent an answer that was never asked for",
             Self::Late => "it was slow, and others were asked in its place",

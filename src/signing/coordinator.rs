@@ -19,7 +19,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use crate::backend::{Granted, KeyFault};
+use crate::backend::{Approved, KeyFault};
 use crate::frost::{NonceCommitment, RawCommitment, SigningPackage};
 use crate::privval::{Extension, Fields, RawAllowed, extension_sign_bytes_len};
 use crate::protocol::{
@@ -68,11 +68,11 @@ pub(crate) enum Action {
     },
     /// Nothing that the engine has to look at.
     Effect(Effect),
-    /// Use the whole key: a quorum has granted it.
+    /// Use the whole key: a quorum has approved it.
     UseKey {
         chain: ChainId,
         content: Content,
-        granted: Granted,
+        approved: Approved,
     },
     /// Use the whole key for raw bytes, after any votes that wait for it.
     SignRaw {
@@ -301,8 +301,8 @@ impl Coordinator {
                 self.blame(&chain, id, &culprits, present);
                 self.settle_if_complete(&chain, id, present);
             }
-            AnswerBody::Grant(grant) => {
-                self.granted(&chain, id, member, grant, evidence.into_receipt(), present);
+            AnswerBody::Approval(approval) => {
+                self.approved(&chain, id, member, approval, evidence.into_receipt(), present);
             }
             AnswerBody::Denied(denial) => {
                 let Some(session) = find(&mut self.chain_queues, &chain, id) else { return };

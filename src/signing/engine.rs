@@ -460,7 +460,7 @@ impl<R: TryCryptoRng> Engine<R> {
         self.nonces.top_up(cx, caller);
     }
 
-    /// Takes a request for a grant of a whole key.
+    /// Takes a request for an approval of a whole key.
     fn approval_request(&mut self, caller: Caller, from: MemberId, request: ApprovalRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
@@ -468,11 +468,11 @@ impl<R: TryCryptoRng> Engine<R> {
         let named = request.asked.iter().map(|(&member, &incarnation)| (member, incarnation));
         let named = cx.superseded(named);
         cx.report_superseded(caller, named);
-        let granting = cx.participant.grant(caller, from, request, cx.wall);
-        if let Some(record) = granting.write {
+        let approving = cx.participant.approval(caller, from, request, cx.wall);
+        if let Some(record) = approving.write {
             cx.effects.push(Effect::Write { chain, record });
         }
-        cx.respond_all(granting.ready);
+        cx.respond_all(approving.ready);
     }
 
     /// Another member forwards a request of its validator, for this member to coordinate.
@@ -732,8 +732,8 @@ impl<R: TryCryptoRng> Engine<R> {
             Action::Send { to, message } if to == cx.me => self.asked(Caller::Own, to, message),
             Action::Send { to, message } => cx.send(to, message),
             Action::Effect(effect) => cx.effects.push(effect),
-            Action::UseKey { chain, content, granted } => {
-                self.whole_keys.sign(cx, chain, content, granted);
+            Action::UseKey { chain, content, approved } => {
+                self.whole_keys.sign(cx, chain, content, approved);
             }
             Action::SignRaw { chain, session, allowed } => {
                 self.whole_keys.sign_raw(cx, chain, session, allowed);

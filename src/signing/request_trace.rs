@@ -31,7 +31,7 @@ pub struct RequestTrace {
 pub struct TracedAnswer {
     pub member: MemberId,
     pub at: Option<Instant>,
-    /// Why it gave no share or grant, in a word; empty if it did.
+    /// Why it gave no share or approval, in a word; empty if it did.
     pub refused: &'static str,
 }
 

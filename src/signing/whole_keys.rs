@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
-use crate::backend::{Granted, KeyFault, Signatures};
+use crate::backend::{Approved, KeyFault, Signatures};
 use crate::privval::{Extension, RawAllowed};
 use crate::protocol::SessionId;
 use crate::signing::coordinator::Content;
@@ -34,7 +34,7 @@ pub(crate) struct WholeKeys(BTreeMap<ChainId, KeyQueue>);
 struct KeyQueue {
     in_use: Option<InUse>,
     /// The next vote to sign. Only the highest one is kept.
-    next: Option<(Content, Granted)>,
+    next: Option<(Content, Approved)>,
     /// Raw bytes, which wait for all votes. The coordinator limits their number.
     raw: VecDeque<(SessionId, RawAllowed)>,
     /// What the last call returned, if its request had ended before. The validator asks again, and
@@ -85,14 +85,14 @@ impl WholeKeys {
 
     // ---- votes ----------------------------------------------------------------------------------
 
-    /// Uses the key with the receipt of a complete set of grants. A call is never cancelled: a
+    /// Uses the key with the receipt of a complete set of approvals. A call is never cancelled: a
     /// request for the same content joins it, and any other waits for its end.
     pub(crate) fn sign(
         &mut self,
         cx: &mut Context,
         chain: ChainId,
         content: Content,
-        granted: Granted,
+        approved: Approved,
     ) {
         let Some(queue) = self.0.get_mut(&chain) else { return };
         if let Some(made) = queue.unclaimed(&content) {
@@ -110,9 +110,9 @@ impl WholeKeys {
                 let waiting = queue.next.take();
                 let (first, second) = match waiting {
                     Some(next) if next.0.fields.hrs() > content.fields.hrs() => {
-                        (next, Some((content, granted)))
+                        (next, Some((content, approved)))
                     }
-                    other => ((content, granted), other),
+                    other => ((content, approved), other),
                 };
                 queue.next = Some(first);
                 if let Some((overtaken, _)) = second {
@@ -122,7 +122,7 @@ impl WholeKeys {
             None => {
                 let of = Use::Vote(content);
                 queue.in_use = Some(InUse { of, since: cx.now, is_late: false });
-                cx.effects.push(Effect::UseKey { chain, granted });
+                cx.effects.push(Effect::UseKey { chain, approved });
             }
         }
     }
@@ -223,8 +223,8 @@ impl WholeKeys {
         let Some(queue) = self.0.get_mut(&chain).filter(|queue| queue.in_use.is_none()) else {
             return;
         };
-        if let Some((content, granted)) = queue.next.take() {
-            self.sign(cx, chain.clone(), content, granted);
+        if let Some((content, approved)) = queue.next.take() {
+            self.sign(cx, chain.clone(), content, approved);
             // The vote may have needed no use of the key.
             return self.next_use(cx, chain);
         }

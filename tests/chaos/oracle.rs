@@ -14,7 +14,7 @@ use crate::support::gave::{self, Gave};
 /// Where in a member's log its disk went back in time: lengths in bytes.
 pub type Eras = BTreeMap<usize, Vec<usize>>;
 
-/// A share or grant, and how often its member's disk had gone back before.
+/// A share or approval, and how often its member's disk had gone back before.
 pub(super) struct Given {
     pub(super) gave: Gave,
     /// Counts from 0.
@@ -22,7 +22,7 @@ pub(super) struct Given {
     pub(super) is_last_era: bool,
 }
 
-/// Every promise, or panics. Returns how many shares and grants were given.
+/// Every promise, or panics. Returns how many shares and approvals were given.
 pub fn judge(cluster: &Cluster, eras: &Eras, seen: &Seen) -> usize {
     assert!(seen.invalid.is_empty(), "signatures that do not verify: {:#?}", seen.invalid);
     let double = seen.double_signs();

@@ -136,7 +136,7 @@ impl Recording {
         figures.add("calls traced", u64::try_from(self.trace.acts.len()).unwrap());
     }
 
-    /// I3, at every share or grant of the trace: before the line that says so, what covers it was durable.
+    /// I3, at every share or approval of the trace: before the line that says so, what covers it was durable.
     pub fn look_at_every_share(&self, rng: &mut Rng, figures: &mut Figures) {
         let (mut disk, mut highest) = (self.disk.clone(), (0, 0, 0));
         for (index, moment) in self.trace.moments.iter().enumerate() {
@@ -254,7 +254,7 @@ impl Recording {
     }
 }
 
-/// For each moment of a trace the highest place of which a share or grant was given before it: the log line
+/// For each moment of a trace the highest place of which a share or approval was given before it: the log line
 /// that says so is written before anything is sent.
 fn given_before(trace: &Trace, logs: &Path) -> Vec<Place> {
     let mut highest = (0, 0, 0);

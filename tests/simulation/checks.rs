@@ -1,6 +1,6 @@
 //! Where the oracle looks: at what leaves, at the disks, at what is answered.
 
-use cosigner::backend::Granted;
+use cosigner::backend::Approved;
 use cosigner::privval::{Fields, parse_sign_bytes};
 use cosigner::protocol::{AnswerBody, Message, Part, RawAnswerBody, RecoveryBody, Signed};
 use cosigner::types::Signature;
@@ -22,7 +22,7 @@ impl World {
         }
     }
 
-    /// A share or grant has left the rule: to another member, or into the own aggregate.
+    /// A share or approval has left the rule: to another member, or into the own aggregate.
     pub fn gave(&mut self, pid: Pid, gave: &Gave) {
         self.figures.given += 1;
         let Some(process) = self.processes.get(&pid) else { return };
@@ -53,8 +53,8 @@ impl World {
             let promise = "a share leaves after its write was witnessed (I8)";
             self.broke(promise, Some(gave.hrs.clone()));
         }
-        let result = match gave.what.contains("grant") {
-            true => self.oracle.give_grant(member, &gave.hrs, &gave.content, &gave.session),
+        let result = match gave.what.contains("approval") {
+            true => self.oracle.give_approval(member, &gave.hrs, &gave.content, &gave.session),
             false => {
                 let content = Some(gave.content.as_str());
                 self.oracle.give_share((pid, member), &gave.hrs, content, place)
@@ -154,17 +154,17 @@ impl World {
         }
     }
 
-    /// I7: a whole key is used for what enough members have granted.
-    pub fn check_use(&mut self, pid: Pid, granted: &Granted) {
+    /// I7: a whole key is used for what enough members have approved.
+    pub fn check_use(&mut self, pid: Pid, approved: &Approved) {
         let Some(member) = self.processes.get(&pid).map(|process| process.member) else { return };
-        let Some(bytes) = granted.vote() else { return };
+        let Some(bytes) = approved.vote() else { return };
         let Ok((_, fields)) = parse_sign_bytes(bytes) else {
             return self.broke("a whole key signs votes and proposals", None);
         };
         let (hrs, content) = (fields.hrs().to_string(), content_of(&fields));
         self.figures.key_uses += 1;
-        if !self.oracle.is_granted(member, &content) {
-            let promise = "a whole key is used when a majority has granted it in one session (I7)";
+        if !self.oracle.is_approved(member, &content) {
+            let promise = "a whole key is used when a majority has approved it in one session (I7)";
             self.broke(promise, Some(hrs.clone()));
         }
         let result = self.oracle.sign(&hrs, &content);

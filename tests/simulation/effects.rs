@@ -100,9 +100,9 @@ impl World {
                 self.figures.superseded += 1;
                 self.end_superseded(pid);
             }
-            Effect::UseKey { granted, .. } => {
-                self.check_use(pid, &granted);
-                self.queue_use(pid, KeyUse::Vote(granted));
+            Effect::UseKey { approved, .. } => {
+                self.check_use(pid, &approved);
+                self.queue_use(pid, KeyUse::Vote(approved));
             }
             Effect::SignRaw { allowed, .. } => self.queue_use(pid, KeyUse::Raw(allowed)),
             Effect::Compute(task) => {
@@ -259,15 +259,15 @@ impl World {
         let broken = || KeyFault::Unreachable("simulated".to_owned());
         let chain = chain().clone();
         let input = match key_use {
-            KeyUse::Vote(granted) => {
+            KeyUse::Vote(approved) => {
                 let result = match (is_bad, lies) {
-                    (false, _) => Ok(use_whole(&granted)),
+                    (false, _) => Ok(use_whole(&approved)),
                     (true, false) => Err(broken()),
                     (true, true) => {
                         let other = |_: &[u8]| sign_whole(b"other bytes");
-                        let vote = granted.vote().map(other);
-                        let extension = granted.extension().map(other);
-                        Ok(Signatures { vote, extension, non_rp: granted.non_rp().map(other) })
+                        let vote = approved.vote().map(other);
+                        let extension = approved.extension().map(other);
+                        Ok(Signatures { vote, extension, non_rp: approved.non_rp().map(other) })
                     }
                 };
                 Input::KeyUsed { chain, result }

@@ -48,7 +48,7 @@ figures! {
     failed: "failed",
     raw: "raw bytes signed",
     extensions: "extensions signed",
-    given: "shares and grants given",
+    given: "shares and approvals given",
     key_uses: "uses of whole keys",
     places: "heights, rounds and steps signed",
     starts: "starts",

@@ -1,4 +1,4 @@
-//! What the product itself notes: every share and grant before it leaves, and its log where a story is told.
+//! What the product itself notes: every share and approval before it leaves, and its log where a story is told.
 
 use std::cell::RefCell;
 use std::fmt::{self, Write as _};
@@ -9,7 +9,7 @@ use tracing::span::{Attributes, Id, Record};
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// One share or grant, as the member noted it.
+/// One share or approval, as the member noted it.
 #[derive(Clone, Debug, Default)]
 pub struct Gave {
     pub hrs: String,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
 
-use cosigner::backend::{Granted, Signatures};
+use cosigner::backend::{Approved, Signatures};
 use cosigner::frost::deal::deal;
 use cosigner::privval::{Dialect, RawBytes};
 use cosigner::protocol::Identity;
@@ -67,7 +67,7 @@ fn make(shape: Shape, others: u16) -> Dealt {
         let info = WholeKeyInfo {
             chain: chain().clone(),
             public_key: PublicKey::ed25519(WHOLE.verifying_key().to_bytes()),
-            grants: Threshold::majority(shape.n()).unwrap(),
+            approvals: Threshold::majority(shape.n()).unwrap(),
             setup: SetupHash([1; 32]),
             members: cluster.members().keys().copied().collect(),
             message_limit: Some(4096),
@@ -107,10 +107,10 @@ pub fn sign_whole(bytes: &[u8]) -> Signature {
 }
 
 /// What the backend of a whole key makes of a receipt.
-pub fn use_whole(granted: &Granted) -> Signatures {
+pub fn use_whole(approved: &Approved) -> Signatures {
     Signatures {
-        vote: granted.vote().map(sign_whole),
-        extension: granted.extension().map(sign_whole),
-        non_rp: granted.non_rp().map(sign_whole),
+        vote: approved.vote().map(sign_whole),
+        extension: approved.extension().map(sign_whole),
+        non_rp: approved.non_rp().map(sign_whole),
     }
 }

@@ -28,7 +28,7 @@ type Contents = BTreeMap<String, BTreeSet<String>>;
 
 pub struct Oracle {
     lawless: Option<MemberId>,
-    /// Shares or grants that a signature takes.
+    /// Shares or approvals that a signature takes.
     pub needed: usize,
     /// By process, session in hex and set.
     orders: BTreeMap<(Pid, String, u32), Vec<Ordered>>,
@@ -39,7 +39,7 @@ pub struct Oracle {
     signed: Contents,
     spent: BTreeMap<RawCommitment, (Pid, String, u32)>,
     /// By session in hex and content.
-    grants: BTreeMap<(String, String), BTreeSet<MemberId>>,
+    approvals: BTreeMap<(String, String), BTreeSet<MemberId>>,
     /// Another signer has the key, too: for all heights above this.
     pub elsewhere_above: Option<i64>,
     /// Members whose disks went back at some time.
@@ -71,7 +71,7 @@ impl Oracle {
             completed: Contents::new(),
             signed: Contents::new(),
             spent: BTreeMap::new(),
-            grants: BTreeMap::new(),
+            approvals: BTreeMap::new(),
             elsewhere_above: None,
             rolled: BTreeSet::new(),
             on_disk: BTreeMap::new(),
@@ -203,24 +203,24 @@ impl Oracle {
         }
     }
 
-    /// A grant is given.
+    /// An approval is given.
     ///
     /// # Errors
     /// The promise that it breaks.
-    pub fn give_grant(
+    pub fn give_approval(
         &mut self,
         member: MemberId,
         hrs: &str,
         content: &str,
         session: &str,
     ) -> Result<(), String> {
-        self.grants.entry((session.to_owned(), content.to_owned())).or_default().insert(member);
+        self.approvals.entry((session.to_owned(), content.to_owned())).or_default().insert(member);
         self.one_content(member, hrs, content)
     }
 
-    /// I7: whether enough have granted this, in one session, the user included.
-    pub fn is_granted(&self, member: MemberId, content: &str) -> bool {
-        let mut sessions = self.grants.iter().filter(|((_, granted), _)| granted == content);
+    /// I7: whether enough have approved this, in one session, the user included.
+    pub fn is_approved(&self, member: MemberId, content: &str) -> bool {
+        let mut sessions = self.approvals.iter().filter(|((_, approved), _)| approved == content);
         sessions.any(|(_, givers)| givers.len() >= self.needed && givers.contains(&member))
     }
 

@@ -16,7 +16,7 @@ pub const SECOND: Micros = 1_000_000;
 pub enum Shape {
     /// t of n shares.
     Shares(u16, u16),
-    /// A whole key and n members that grant its use.
+    /// A whole key and n members that approve its use.
     Whole(u16),
 }
 
@@ -27,7 +27,7 @@ impl Shape {
         }
     }
 
-    /// Shares or grants that a signature takes.
+    /// Shares or approvals that a signature takes.
     pub fn t(self) -> u16 {
         match self {
             Self::Shares(t, _) => t,
@@ -269,7 +269,7 @@ impl Plan {
     }
 
     fn draw_cheat(shape: Shape, rng: &mut Rng) -> Option<(MemberId, Cheat)> {
-        // Whoever grants the use of a whole key has it, or can say that it was granted.
+        // Whoever approves the use of a whole key has it, or can say that it was approved.
         let Shape::Shares(t, n) = shape else { return None };
         if !rng.chance(300) {
             return None;

@@ -73,12 +73,12 @@ pub fn brief(message: &Message) -> String {
         }
         Message::ApprovalRequest(ask) => {
             let block = ask.fields.block_id().and_then(|block| block.hash).map_or(0, |it| it[0]);
-            format!("grant {} block {block}, {}?", ask.fields.hrs(), hex::encode(ask.session.0))
+            format!("approval {} block {block}, {}?", ask.fields.hrs(), hex::encode(ask.session.0))
         }
         Message::Answer(answer) => {
             let what = match &answer.body {
                 AnswerBody::Shares(shares) => format!("{} shares", shares.len()),
-                AnswerBody::Grant(_) => "a grant".to_owned(),
+                AnswerBody::Approval(_) => "an approval".to_owned(),
                 AnswerBody::Denied(why) => format!("denied: {why}"),
                 AnswerBody::Failed(why) => format!("failed: {why:?}"),
             };

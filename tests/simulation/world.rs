@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
-use cosigner::backend::Granted;
+use cosigner::backend::Approved;
 use cosigner::privval::RawAllowed;
 use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::Settled;
@@ -55,7 +55,7 @@ pub struct Machine {
 
 /// What a whole key was asked for.
 pub enum KeyUse {
-    Vote(Granted),
+    Vote(Approved),
     Raw(RawAllowed),
 }
 

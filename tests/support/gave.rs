@@ -1,6 +1,6 @@
 //! The oracle of the double-sign tests: what every member gave, from its own log.
 //!
-//! A member logs a line in target `cosigner::gave` before a share or grant leaves the process, so what
+//! A member logs a line in target `cosigner::gave` before a share or approval leaves the process, so what
 //! these lines do not show was not given.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +10,7 @@ use serde_json::Value;
 /// The filter that makes members log what they give.
 pub const LOG_LEVEL: &str = "info,cosigner::gave=debug";
 
-/// One share or grant that a member gave.
+/// One share or approval that a member gave.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Gave {
     /// From 1.

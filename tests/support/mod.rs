@@ -6,6 +6,7 @@
 #![allow(unreachable_pub, reason = "every test binary is a crate of its own")]
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+pub mod approved;
 pub mod asker;
 pub mod ceremony;
 pub mod cluster;
@@ -14,7 +15,6 @@ pub mod comet;
 pub mod delay;
 pub mod disk;
 pub mod gave;
-pub mod granted;
 pub mod holders;
 pub mod http;
 pub mod key;

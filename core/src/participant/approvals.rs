@@ -1,21 +1,21 @@
-//! The member's side for a whole key: it gives a grant in place of a share (I7).
+//! The member's side for a whole key: it gives an approval in place of a share (I7).
 //!
 //! The critical section is the same as for shares: check, rule, write, and only then the answer
-//! (I3). A grant states that the rule of this member has agreed to these bytes. `grants` defines
-//! what a complete set of grants permits.
+//! (I3). An approval states that the rule of this member has agreed to these bytes. `approvals` defines
+//! what a complete set of approvals permits.
 
 use super::pending_response::{Caller, Payload, PendingResponse, ReadyResponse};
 use super::preconditions::{self, LocalMember};
 use super::{ChainState, Participant};
-use crate::grants::content_hash;
+use crate::approvals::content_hash;
 use crate::privval::{Extension, sign_bytes};
-use crate::protocol::{ApprovalRequest, Failure, Grant};
+use crate::protocol::{Approval, ApprovalRequest, Failure};
 use crate::state_current::StateCurrent;
 use crate::types::{MemberId, UnixMillis};
 use crate::watermark::Record;
 
-/// Result of a request for a grant.
-pub struct Granting {
+/// Result of a request for an approval.
+pub struct Approving {
     /// The record to write. `None` if the watermark covers these fields, or a write in flight will.
     pub write: Option<Record>,
     /// The answer, unless it must wait for that write.
@@ -23,23 +23,23 @@ pub struct Granting {
 }
 
 impl Participant {
-    /// Applies the rule to a request for a grant. `from` is the member at the other end of the
-    /// link. The grant names this member, whatever the message contains.
-    pub fn grant(
+    /// Applies the rule to a request for an approval. `from` is the member at the other end of the
+    /// link. The approval names this member, whatever the message contains.
+    pub fn approval(
         &mut self,
         caller: Caller,
         from: MemberId,
         request: ApprovalRequest,
         now: UnixMillis,
-    ) -> Granting {
+    ) -> Approving {
         let session = request.session;
         let fail = |failure| {
             let ready = ReadyResponse::failure(caller, session, Vec::new(), failure);
-            Granting { write: None, ready: Some(ready) }
+            Approving { write: None, ready: Some(ready) }
         };
         // Check key, members and incarnations (I8) before the rule.
         let extension = self.extension_of(caller, request.extension.as_ref());
-        let state_current = match self.check_grant(caller, from, &request) {
+        let state_current = match self.check_approval(caller, from, &request) {
             Ok(state_current) => state_current,
             Err(why) => return fail(why),
         };
@@ -59,25 +59,25 @@ impl Participant {
             Ok(write) => write,
             Err(denial) => {
                 let ready = ReadyResponse::denial(caller, session, Vec::new(), denial);
-                return Granting { write: None, ready: Some(ready) };
+                return Approving { write: None, ready: Some(ready) };
             }
         };
-        // I3: the grant stays pending until the write covers it.
+        // I3: the approval stays pending until the write covers it.
         let content = content_of(state, &request, extension.as_ref());
-        let grant = Grant { coordinator: from, content, incarnation: self.incarnation };
+        let approval = Approval { coordinator: from, content, incarnation: self.incarnation };
         let fields = request.fields;
         let pending = PendingResponse {
             _state_current: state_current,
             caller,
             session,
             fields,
-            payload: Payload::Grant(grant),
+            payload: Payload::Approval(approval),
         };
-        Granting { write, ready: state.add_pending_response(pending) }
+        Approving { write, ready: state.add_pending_response(pending) }
     }
 
-    /// Checks everything about a request for a grant except the rule.
-    fn check_grant(
+    /// Checks everything about a request for an approval except the rule.
+    fn check_approval(
         &self,
         caller: Caller,
         from: MemberId,
@@ -98,7 +98,7 @@ impl Participant {
     }
 }
 
-/// Hashes the bytes that are granted. They are built here from the fields, never taken from the
+/// Hashes the bytes that are approved. They are built here from the fields, never taken from the
 /// coordinator.
 fn content_of(
     state: &ChainState,

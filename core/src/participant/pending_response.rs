@@ -5,7 +5,7 @@ use tracing::debug;
 use crate::frost::SigningPackage;
 use crate::key::ChainKey;
 use crate::privval::{Fields, sign_bytes};
-use crate::protocol::{Answer, AnswerBody, Failure, Grant, LinkId, Part, SessionId, SetShare};
+use crate::protocol::{Answer, AnswerBody, Approval, Failure, LinkId, Part, SessionId, SetShare};
 use crate::state_current::StateCurrent;
 use crate::types::{Hrs, Timestamp};
 use crate::watermark::{Denial, Watermarked};
@@ -19,7 +19,7 @@ pub enum Caller {
     Link(LinkId),
 }
 
-/// Shares or a grant that must not leave before a write that covers their watermark has returned
+/// Shares or an approval that must not leave before a write that covers their watermark has returned
 /// (I3).
 pub struct PendingResponse {
     /// I8: no response can be created without it.
@@ -30,12 +30,12 @@ pub struct PendingResponse {
     pub(super) payload: Payload,
 }
 
-/// The shares or the grant inside a pending response.
+/// The shares or the approval inside a pending response.
 pub(super) enum Payload {
     /// Shares, each with the package from which it was computed.
     Shares(Vec<(SetShare, SigningPackage)>),
-    /// A grant of a whole key's use.
-    Grant(Grant),
+    /// An approval of a whole key's use.
+    Approval(Approval),
 }
 
 /// Accompanies an answer to the coordinator of this node.
@@ -43,13 +43,13 @@ pub(super) enum Payload {
 pub struct Evidence {
     /// The packages from which the shares were computed, for the aggregate of this node.
     pub(super) packages: Vec<(u32, SigningPackage)>,
-    /// The receipt that released a grant, for the grant set of this node.
+    /// The receipt that released an approval, for the approval set of this node.
     pub(super) receipt: Option<Watermarked>,
 }
 
 /// An answer that may leave, to another coordinator or to that of this node.
 ///
-/// Only [`PendingResponse::release`] can put shares or a grant into it, and it requires the receipt
+/// Only [`PendingResponse::release`] can put shares or an approval into it, and it requires the receipt
 /// of a durable write. So I3 holds for what this node sends and for what it aggregates.
 pub struct ReadyResponse {
     caller: Caller,
@@ -64,7 +64,7 @@ impl Evidence {
         Some(self.packages.swap_remove(index).1)
     }
 
-    /// The receipt that released a grant.
+    /// The receipt that released an approval.
     pub fn into_receipt(self) -> Option<Watermarked> {
         self.receipt
     }
@@ -89,9 +89,9 @@ impl PendingResponse {
         let sets = self.sets();
         let mut evidence = Evidence::default();
         let body = match self.payload {
-            Payload::Grant(grant) => {
+            Payload::Approval(approval) => {
                 evidence.receipt = Some(receipt.clone());
-                AnswerBody::Grant(grant)
+                AnswerBody::Approval(approval)
             }
             Payload::Shares(made) => {
                 let shares;
@@ -104,7 +104,7 @@ impl PendingResponse {
         Ok(ReadyResponse { caller: self.caller, answer, evidence })
     }
 
-    /// Drops the shares or the grant and answers with a failure.
+    /// Drops the shares or the approval and answers with a failure.
     pub(super) fn refuse(self, failure: Failure) -> ReadyResponse {
         let sets = self.sets();
         ReadyResponse::failure(self.caller, self.session, sets, failure)
@@ -112,12 +112,12 @@ impl PendingResponse {
 
     fn sets(&self) -> Vec<u32> {
         match &self.payload {
-            Payload::Grant(_) => Vec::new(),
+            Payload::Approval(_) => Vec::new(),
             Payload::Shares(made) => made.iter().map(|(share, _)| share.set).collect(),
         }
     }
 
-    /// Logs one line for each share or grant before it leaves. Audits and the test oracle read
+    /// Logs one line for each share or approval before it leaves. Audits and the test oracle read
     /// these lines.
     fn log_shares(&self, key: &ChainKey) {
         if !tracing::enabled!(target: "cosigner::gave", tracing::Level::DEBUG) {
@@ -137,7 +137,7 @@ impl PendingResponse {
             );
         };
         match &self.payload {
-            Payload::Grant(_) => note(0, "gave a grant"),
+            Payload::Approval(_) => note(0, "gave a grant"),
             Payload::Shares(made) => {
                 let of_the_vote = made.iter().filter(|(share, _)| share.part == Part::Vote);
                 of_the_vote.for_each(|(share, _)| note(share.set, "gave a share"));

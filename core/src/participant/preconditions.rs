@@ -1,4 +1,4 @@
-//! Checks that apply to every request for a share or a grant: key, setup, signing sets and
+//! Checks that apply to every request for a share or an approval: key, setup, signing sets and
 //! incarnations.
 
 use std::collections::BTreeMap;

@@ -20,7 +20,7 @@ impl Participant {
         (self.incarnation, self.state_current) = (incarnation, None);
     }
 
-    /// The disk is proven: from now on this member gives shares and grants.
+    /// The disk is proven: from now on this member gives shares and approvals.
     pub const fn begin_signing(&mut self, state_current: StateCurrent) {
         self.state_current = Some(state_current);
     }
@@ -30,7 +30,7 @@ impl Participant {
         self.state_current = None;
     }
 
-    /// Whether it gives shares and grants.
+    /// Whether it gives shares and approvals.
     pub const fn is_state_current(&self) -> bool {
         self.state_current.is_some()
     }

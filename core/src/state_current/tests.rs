@@ -83,7 +83,7 @@ fn the_receipt_of_a_node_alone_counts_for_no_key_of_a_cluster() {
         let info = WholeKeyInfo {
             chain: ChainId::new("c").unwrap(),
             public_key: PublicKey::ed25519(public.to_bytes()),
-            grants: Threshold::majority(n).unwrap(),
+            approvals: Threshold::majority(n).unwrap(),
             setup: SetupHash([0; 32]),
             members: members(1..=n.into()),
             message_limit: None,

@@ -126,7 +126,7 @@ impl SlotDisk for SeeingDisk {
 }
 
 #[test]
-fn a_write_goes_to_the_disk_then_to_the_witness_and_then_gives_its_receipt() {
+fn a_write_goes_to_the_disk_then_to_the_boot_record_and_then_gives_its_receipt() {
     let run = Run::new();
     let disk = SeeingDisk::with(&run, &record(4));
     let (mut file, ..) = disk.open();
@@ -144,7 +144,7 @@ fn a_write_goes_to_the_disk_then_to_the_witness_and_then_gives_its_receipt() {
 }
 
 #[test]
-fn without_its_witness_a_write_has_failed() {
+fn without_its_boot_record_a_write_has_failed() {
     let run = Run::new();
     let disk = SeeingDisk::with(&run, &record(4));
     let (mut file, ..) = disk.open();
@@ -160,7 +160,7 @@ fn without_its_witness_a_write_has_failed() {
 }
 
 #[test]
-fn what_is_not_on_the_disk_or_not_in_its_place_is_not_witnessed() {
+fn what_is_not_on_the_disk_or_not_in_its_place_is_not_recorded() {
     let failures: [fn(&mut Platter); 2] =
         [|platter| platter.fails = true, |platter| platter.in_place = false];
     for fail in failures {
@@ -176,7 +176,7 @@ fn what_is_not_on_the_disk_or_not_in_its_place_is_not_witnessed() {
 }
 
 #[test]
-fn opening_and_writing_without_a_proof_leave_the_witness_as_it_is() {
+fn opening_and_writing_without_a_proof_leave_the_boot_record_as_it_is() {
     let run = Run::new();
     let disk = SeeingDisk::with(&run, &record(4));
     drop(run.begin(&file_name(&chain(), &KEY), 5));
@@ -187,7 +187,7 @@ fn opening_and_writing_without_a_proof_leave_the_witness_as_it_is() {
 }
 
 #[test]
-fn a_file_takes_no_witness_but_its_own_that_can_be_written_and_is_not_ahead() {
+fn a_file_takes_no_boot_record_but_its_own_that_can_be_written_and_is_not_ahead() {
     let run = Run::new();
     let disk = SeeingDisk::with(&run, &record(4));
     let name = file_name(&chain(), &KEY);

@@ -17,7 +17,7 @@ use aws_credential_types::Credentials;
 use self::kms_fault::{Answer, Call, KmsFault};
 use super::credentials_cache::{Load, Loaded};
 use super::{AwsKms, Setup, connect};
-use crate::backend::tests_support::granted::{self, Case};
+use crate::backend::tests_support::approved::{self, Case};
 use crate::backend::{AwsKmsSource, KeyFault, Permit, Signatures, WholeKey};
 use crate::types::{Algorithm, PublicKey, Signature, Verifier};
 
@@ -74,14 +74,14 @@ fn open_fault(kms: &KmsFault, expected: Option<&PublicKey>) -> KeyFault {
 
 fn case(key: &AwsKms, extension: Option<Vec<u8>>) -> Case {
     let dir = tempfile::tempdir().unwrap();
-    granted::precommit(dir.path(), key.public_key(), 7, extension)
+    approved::precommit(dir.path(), key.public_key(), 7, extension)
 }
 
 /// Signs a precommit, within the time that there is.
 fn sign(key: &mut AwsKms) -> Result<Signatures, KeyFault> {
     let case = case(key, None);
     let begun = Instant::now();
-    let signed = key.sign(Permit::Granted(case.granted));
+    let signed = key.sign(Permit::Approved(case.approved));
     assert!(begun.elapsed() < GENEROUS, "took {:?}", begun.elapsed());
     if let Ok(signed) = &signed {
         assert!(holds(key, &case.vote, signed.vote.as_ref()));

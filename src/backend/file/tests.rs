@@ -8,7 +8,7 @@ use ed25519_dalek::{SigningKey, Verifier as _};
 use sha2::{Digest as _, Sha512};
 
 use super::*;
-use crate::backend::tests_support::{comet_key_file, grant, key_pair, raw};
+use crate::backend::tests_support::{approval, comet_key_file, key_pair, raw};
 use crate::types::{Signature, Verifier};
 
 const SEED: [u8; 32] = [7; 32];
@@ -90,8 +90,8 @@ fn every_format_gives_the_same_key_and_the_signatures_of_rfc_8032() {
         let mut opened = open(&content, Some(&public())).unwrap();
         assert_eq!(*opened.public_key(), public());
         opened.health().unwrap();
-        let (granted, vote, extension) = grant(&public(), 5, Some(b"ext"));
-        let signatures = opened.sign(Permit::Granted(granted)).unwrap();
+        let (approved, vote, extension) = approval(&public(), 5, Some(b"ext"));
+        let signatures = opened.sign(Permit::Approved(approved)).unwrap();
         let expected = |bytes: &[u8]| {
             use ed25519_dalek::Signer as _;
             key().verifying_key().verify(bytes, &key().sign(bytes)).unwrap();
@@ -199,8 +199,8 @@ fn every_algorithm_signs_from_every_form_of_its_file_and_always_the_same() {
                 let mut key = open_as(algorithm, &content, expected).unwrap();
                 assert_eq!(*key.public_key(), public);
                 key.health().unwrap();
-                let (granted, vote, extension) = grant(&public, 5, Some(b"ext"));
-                let made = key.sign(Permit::Granted(granted)).unwrap();
+                let (approved, vote, extension) = approval(&public, 5, Some(b"ext"));
+                let made = key.sign(Permit::Approved(approved)).unwrap();
                 assert!(verifier.accepts(&vote, made.vote.as_ref().unwrap()), "{algorithm}");
                 assert!(verifier.accepts(&extension.unwrap(), made.extension.as_ref().unwrap()));
                 assert_eq!(*seen.get_or_insert(made.clone()), made, "{algorithm}");

@@ -37,7 +37,7 @@ pub(super) fn alone(key: &NewKey<'_>, source: &Source, home: &Home, signer: &Pee
 pub(super) fn cluster(
     new: &NewCluster<'_>,
     source: &Source,
-    grants: Threshold,
+    approvals: Threshold,
     written: &(Cluster, PeerId),
 ) -> String {
     let (key, signer) = (&new.key, &written.1);
@@ -69,7 +69,7 @@ pub(super) fn cluster(
         ])
     };
     // I7 in the operator's words.
-    let (t, n) = (grants.t(), grants.n());
+    let (t, n) = (approvals.t(), approvals.n());
     let down = match n - t {
         0 => "none may be down".to_owned(),
         down => format!("{down} may be down"),

@@ -26,7 +26,7 @@ pub(super) struct LockedKey {
 /// Who else may use the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Sharing {
-    /// Members of a cluster, who grant to each other.
+    /// Members of a cluster, who approve for each other.
     Members,
     /// No other node.
     Nobody,

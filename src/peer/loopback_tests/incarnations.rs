@@ -22,7 +22,7 @@ fn signed_incarnation(
 }
 
 #[tokio::test]
-async fn a_member_asks_for_its_fence_and_is_told_what_the_other_knows() {
+async fn a_member_asks_for_its_recovery_and_is_told_what_the_other_knows() {
     let mut world = World::new(3).await;
     let (mut one, mut two) = (world.start(1), world.start(2));
     let (to_two, _) = one.up().await;

@@ -14,8 +14,8 @@ use super::{
 };
 use crate::frost::{RawCommitment, RawShare};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Certificates, Declined, Forward, Forwarded, Grant, Hello,
-    Message, Part, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
+    Answer, AnswerBody, Approval, ApprovalRequest, Certificates, Declined, Forward, Forwarded,
+    Hello, Message, Part, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
     SigningSet, Verdict,
 };
 use crate::types::{ChainId, KeyId, MemberId, SetupHash, UnixMillis};
@@ -25,10 +25,12 @@ use pb::envelope::Body;
 pub(super) fn message(body: Body, certificates: &Certificates) -> Result<Message, WireError> {
     Ok(match body {
         Body::Hello(_) => return Err(WireError::Hello),
-        Body::Order(message) => Message::ShareRequest(share_request(message)?),
-        Body::AskGrant(message) => Message::ApprovalRequest(approval_request(message)?),
+        Body::ShareRequest(message) => Message::ShareRequest(share_request(message)?),
+        Body::ApprovalRequest(message) => Message::ApprovalRequest(approval_request(message)?),
         Body::Answer(message) => Message::Answer(answer(message)?),
-        Body::RawOrder(message) => Message::RawShareRequest(raw::decode_share_request(message)?),
+        Body::RawShareRequest(message) => {
+            Message::RawShareRequest(raw::decode_share_request(message)?)
+        }
         Body::RawAnswer(message) => Message::RawAnswer(raw::decode_answer(message)?),
         Body::Commitments(message) => Message::Commitments(commitments(&message.pairs)?),
         Body::NeedCommitments(count) => Message::NeedCommitments(count),
@@ -38,11 +40,11 @@ pub(super) fn message(body: Body, certificates: &Certificates) -> Result<Message
             Message::AskWatermark { chain: ChainId::new(message.chain)?, key: key(&message.key)? }
         }
         Body::Watermark(message) => Message::Watermark(report(message)?),
-        Body::AskFence(message) => {
-            let life = message.life.ok_or(WireError::Missing("life"))?;
-            Message::AskRecovery(recovery::decode_signed_incarnation(life, certificates)?)
+        Body::RecoveryRequest(message) => {
+            let signed = message.signed.ok_or(WireError::Missing("incarnation"))?;
+            Message::AskRecovery(recovery::decode_signed_incarnation(signed, certificates)?)
         }
-        Body::FenceAnswer(message) => {
+        Body::RecoveryAnswer(message) => {
             Message::RecoveryAnswer(recovery::decode_answer(message, certificates)?)
         }
         Body::Standing(message) => {
@@ -83,7 +85,7 @@ pub(super) fn session(bytes: &[u8]) -> Result<SessionId, WireError> {
     Ok(SessionId(array("session", bytes)?))
 }
 
-fn share_request(request: pb::Order) -> Result<ShareRequest, WireError> {
+fn share_request(request: pb::ShareRequest) -> Result<ShareRequest, WireError> {
     let mut sets = signing_sets("sets", Part::Vote, request.sets)?;
     sets.extend(signing_sets("extension sets", Part::Extension, request.extension_sets)?);
     sets.extend(signing_sets("non-rp sets", Part::NonRp, request.non_rp_sets)?);
@@ -98,7 +100,7 @@ fn share_request(request: pb::Order) -> Result<ShareRequest, WireError> {
     })
 }
 
-fn approval_request(request: pb::AskGrant) -> Result<ApprovalRequest, WireError> {
+fn approval_request(request: pb::ApprovalRequest) -> Result<ApprovalRequest, WireError> {
     let asked = members("asked members", request.asked, |entry| {
         Ok((entry.member, decode_incarnation(entry.incarnation)?))
     })?;
@@ -164,9 +166,9 @@ fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
             shares.extend(set_shares("non-rp shares", Part::NonRp, &message.non_rp_shares)?);
             AnswerBody::Shares(shares)
         }
-        pb::answer::Body::Grant(message) => AnswerBody::Grant(Grant {
+        pb::answer::Body::Approval(message) => AnswerBody::Approval(Approval {
             coordinator: MemberId::new(message.coordinator.into())?,
-            content: array("granted content", &message.content)?,
+            content: array("approved content", &message.content)?,
             incarnation: decode_incarnation(message.incarnation)?,
         }),
         pb::answer::Body::Denied(denial) => AnswerBody::Denied(decode_denial(denial)?),

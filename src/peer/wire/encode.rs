@@ -22,10 +22,12 @@ use pb::envelope::Body;
 
 pub(super) fn body(message: Message) -> Result<Body, WireError> {
     Ok(match message {
-        Message::ShareRequest(message) => Body::Order(share_request(message)?),
-        Message::ApprovalRequest(message) => Body::AskGrant(approval_request(message)?),
+        Message::ShareRequest(message) => Body::ShareRequest(share_request(message)?),
+        Message::ApprovalRequest(message) => Body::ApprovalRequest(approval_request(message)?),
         Message::Answer(message) => Body::Answer(answer(message)?),
-        Message::RawShareRequest(message) => Body::RawOrder(raw::encode_share_request(message)?),
+        Message::RawShareRequest(message) => {
+            Body::RawShareRequest(raw::encode_share_request(message)?)
+        }
         Message::RawAnswer(message) => Body::RawAnswer(raw::encode_answer(message)?),
         Message::Commitments(message) => Body::Commitments(commitments(&message)?),
         Message::NeedCommitments(count) => Body::NeedCommitments(count),
@@ -37,10 +39,10 @@ pub(super) fn body(message: Message) -> Result<Body, WireError> {
         }),
         Message::Watermark(message) => Body::Watermark(report(message)?),
         Message::AskRecovery(signed_incarnation) => {
-            let life = recovery::encode_signed_incarnation(&signed_incarnation)?;
-            Body::AskFence(pb::AskFence { life: Some(life) })
+            let signed = recovery::encode_signed_incarnation(&signed_incarnation)?;
+            Body::RecoveryRequest(pb::RecoveryRequest { signed: Some(signed) })
         }
-        Message::RecoveryAnswer(message) => Body::FenceAnswer(recovery::encode_answer(message)?),
+        Message::RecoveryAnswer(message) => Body::RecoveryAnswer(recovery::encode_answer(message)?),
         Message::Standing(message) => Body::Standing(recovery::encode_standing(&message)?),
         Message::Superseded(signed_incarnation) => {
             Body::Superseded(recovery::encode_signed_incarnation(&signed_incarnation)?)
@@ -61,8 +63,8 @@ pub(super) fn hello(hello: &Hello) -> pb::Hello {
     }
 }
 
-fn share_request(request: ShareRequest) -> Result<pb::Order, WireError> {
-    Ok(pb::Order {
+fn share_request(request: ShareRequest) -> Result<pb::ShareRequest, WireError> {
+    Ok(pb::ShareRequest {
         session: request.session.0.to_vec(),
         chain: request.chain.as_str().to_owned(),
         key: request.key.as_bytes().to_vec(),
@@ -75,13 +77,13 @@ fn share_request(request: ShareRequest) -> Result<pb::Order, WireError> {
     })
 }
 
-fn approval_request(request: ApprovalRequest) -> Result<pb::AskGrant, WireError> {
+fn approval_request(request: ApprovalRequest) -> Result<pb::ApprovalRequest, WireError> {
     at_most("asked members", MAX_SIGNERS, request.asked.len())?;
     let asked = request.asked.iter().map(|(member, incarnation)| pb::AskedMember {
         member: u32::from(member.get()),
         incarnation: Some(encode_incarnation(*incarnation)),
     });
-    Ok(pb::AskGrant {
+    Ok(pb::ApprovalRequest {
         session: request.session.0.to_vec(),
         chain: request.chain.as_str().to_owned(),
         key: request.key.as_bytes().to_vec(),
@@ -124,10 +126,10 @@ fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
             extension_shares: set_shares("extension shares", Part::Extension, &shares)?,
             non_rp_shares: set_shares("non-rp shares", Part::NonRp, &shares)?,
         }),
-        AnswerBody::Grant(grant) => pb::answer::Body::Grant(pb::Grant {
-            coordinator: u32::from(grant.coordinator.get()),
-            content: grant.content.to_vec(),
-            incarnation: Some(encode_incarnation(grant.incarnation)),
+        AnswerBody::Approval(approval) => pb::answer::Body::Approval(pb::Approval {
+            coordinator: u32::from(approval.coordinator.get()),
+            content: approval.content.to_vec(),
+            incarnation: Some(encode_incarnation(approval.incarnation)),
         }),
         AnswerBody::Denied(denial) => pb::answer::Body::Denied(encode_denial(denial)),
         AnswerBody::Failed(failure) => pb::answer::Body::Failed(encode_failure(failure)),

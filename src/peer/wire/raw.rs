@@ -9,9 +9,11 @@ use crate::protocol::{Part, RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{ChainId, SetupHash, printable};
 
 use pb::raw_answer::Body;
-use pb::raw_order::Message;
+use pb::raw_share_request::Message;
 
-pub(super) fn encode_share_request(request: RawShareRequest) -> Result<pb::RawOrder, WireError> {
+pub(super) fn encode_share_request(
+    request: RawShareRequest,
+) -> Result<pb::RawShareRequest, WireError> {
     check_message(&request.message)?;
     check_sets(request.sets.len())?;
     let message = match request.message {
@@ -20,7 +22,7 @@ pub(super) fn encode_share_request(request: RawShareRequest) -> Result<pb::RawOr
             Message::Celestia(pb::CelestiaRaw { raw_bytes, unique_id })
         }
     };
-    Ok(pb::RawOrder {
+    Ok(pb::RawShareRequest {
         session: request.session.0.to_vec(),
         chain: request.chain.as_str().to_owned(),
         key: request.key.as_bytes().to_vec(),
@@ -30,7 +32,9 @@ pub(super) fn encode_share_request(request: RawShareRequest) -> Result<pb::RawOr
     })
 }
 
-pub(super) fn decode_share_request(request: pb::RawOrder) -> Result<RawShareRequest, WireError> {
+pub(super) fn decode_share_request(
+    request: pb::RawShareRequest,
+) -> Result<RawShareRequest, WireError> {
     let message = match request.message.ok_or(WireError::Missing("raw bytes"))? {
         Message::Plain(bytes) => RawMessage::Plain(bytes),
         Message::Celestia(pb::CelestiaRaw { raw_bytes, unique_id }) => {

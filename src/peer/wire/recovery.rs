@@ -21,13 +21,15 @@ use crate::protocol::{
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
 use crate::watermark::{Elsewhere, Mark};
 
-use pb::fence_answer::Body;
 use pb::known_watermark::Mark as Wire;
+use pb::recovery_answer::Body;
 
-pub(super) fn encode_signed_incarnation(signed: &SignedIncarnation) -> Result<pb::Life, WireError> {
+pub(super) fn encode_signed_incarnation(
+    signed: &SignedIncarnation,
+) -> Result<pb::SignedIncarnation, WireError> {
     let UncheckedIncarnation { member, incarnation, certificate, signature } =
         signed.to_unchecked();
-    let signed = pb::Life {
+    let signed = pb::SignedIncarnation {
         member: u32::from(member.get()),
         incarnation: Some(encode_incarnation(incarnation)),
         certificate,
@@ -39,32 +41,32 @@ pub(super) fn encode_signed_incarnation(signed: &SignedIncarnation) -> Result<pb
 
 /// Decodes an incarnation, and checks that its member signed it.
 pub(super) fn decode_signed_incarnation(
-    signed: pb::Life,
+    signed: pb::SignedIncarnation,
     certificates: &Certificates,
 ) -> Result<SignedIncarnation, WireError> {
     check_lengths(&signed)?;
     let member = MemberId::new(signed.member.into())?;
     let known = certificates.of(member).ok_or(WireError::UnknownPeer(member))?;
     let incarnation = decode_incarnation(signed.incarnation)?;
-    let pb::Life { certificate, signature, .. } = signed;
+    let pb::SignedIncarnation { certificate, signature, .. } = signed;
     Ok(UncheckedIncarnation { member, incarnation, certificate, signature }.check(known)?)
 }
 
-fn check_lengths(signed: &pb::Life) -> Result<(), WireError> {
+fn check_lengths(signed: &pb::SignedIncarnation) -> Result<(), WireError> {
     at_most("certificate", MAX_CERTIFICATE_BYTES, signed.certificate.len())?;
     at_most("signature of an incarnation", MAX_INCARNATION_SIGNATURE_BYTES, signed.signature.len())
 }
 
-pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::FenceAnswer, WireError> {
+pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::RecoveryAnswer, WireError> {
     let body = match answer.body {
         RecoveryBody::Refused(signed) => Body::Refused(encode_signed_incarnation(&signed)?),
         RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced: _ } => {
             at_most("known watermarks", MAX_KNOWN_WATERMARKS, watermarks.len())?;
-            at_most("lives", MAX_SIGNERS, incarnations.len())?;
+            at_most("incarnations", MAX_SIGNERS, incarnations.len())?;
             Body::Given(pb::Given {
                 incarnation: Some(encode_incarnation(incarnation)),
                 watermarks: watermarks.into_iter().map(encode_watermark).collect(),
-                lives: incarnations
+                incarnations: incarnations
                     .iter()
                     .map(encode_signed_incarnation)
                     .collect::<Result<_, _>>()?,
@@ -72,11 +74,11 @@ pub(super) fn encode_answer(answer: RecoveryAnswer) -> Result<pb::FenceAnswer, W
             })
         }
     };
-    Ok(pb::FenceAnswer { asked: Some(encode_incarnation(answer.asked)), body: Some(body) })
+    Ok(pb::RecoveryAnswer { asked: Some(encode_incarnation(answer.asked)), body: Some(body) })
 }
 
 pub(super) fn decode_answer(
-    answer: pb::FenceAnswer,
+    answer: pb::RecoveryAnswer,
     certificates: &Certificates,
 ) -> Result<RecoveryAnswer, WireError> {
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
@@ -86,7 +88,7 @@ pub(super) fn decode_answer(
         Body::Given(given) => {
             at_most("known watermarks", MAX_KNOWN_WATERMARKS, given.watermarks.len())?;
             let watermarks = given.watermarks.into_iter().map(decode_watermark);
-            let (incarnations, replaced) = reported_incarnations(given.lives, certificates)?;
+            let (incarnations, replaced) = reported_incarnations(given.incarnations, certificates)?;
             RecoveryBody::Given {
                 incarnation: decode_incarnation(given.incarnation)?,
                 watermarks: watermarks.collect::<Result<_, _>>()?,
@@ -126,10 +128,10 @@ fn decode_signers(bits: u32) -> KnownSigners {
 /// Returns the highest incarnation of each member, and who has signed one under a certificate that is not known as that
 /// member's. One that its member has not signed is ignored; the rest of the answer still counts.
 fn reported_incarnations(
-    incarnations: Vec<pb::Life>,
+    incarnations: Vec<pb::SignedIncarnation>,
     certificates: &Certificates,
 ) -> Result<(Vec<SignedIncarnation>, BTreeMap<MemberId, CertificatePin>), WireError> {
-    at_most("lives", MAX_SIGNERS, incarnations.len())?;
+    at_most("incarnations", MAX_SIGNERS, incarnations.len())?;
     let mut highest = BTreeMap::<MemberId, SignedIncarnation>::new();
     let mut replaced = BTreeMap::new();
     for unchecked in incarnations {
@@ -189,12 +191,12 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
 
 pub(super) fn encode_standing(standing: &Standing) -> Result<pb::Standing, WireError> {
     let Standing { incarnation, state_current, raft_generation, recorded } = standing;
-    at_most("lives", MAX_SIGNERS, recorded.len())?;
+    at_most("incarnations", MAX_SIGNERS, recorded.len())?;
     Ok(pb::Standing {
         incarnation: Some(encode_incarnation(*incarnation)),
         proven: *state_current,
         birth: *raft_generation,
-        lives: recorded.iter().map(encode_signed_incarnation).collect::<Result<_, _>>()?,
+        incarnations: recorded.iter().map(encode_signed_incarnation).collect::<Result<_, _>>()?,
     })
 }
 
@@ -202,9 +204,9 @@ pub(super) fn decode_standing(
     standing: pb::Standing,
     certificates: &Certificates,
 ) -> Result<Standing, WireError> {
-    let pb::Standing { incarnation, proven: state_current, birth: raft_generation, lives } =
+    let pb::Standing { incarnation, proven: state_current, birth: raft_generation, incarnations } =
         standing;
     let incarnation = decode_incarnation(incarnation)?;
-    let (recorded, _) = reported_incarnations(lives, certificates)?;
+    let (recorded, _) = reported_incarnations(incarnations, certificates)?;
     Ok(Standing { incarnation, state_current, raft_generation, recorded })
 }

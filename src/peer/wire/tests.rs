@@ -15,7 +15,7 @@ use crate::privval::{
     RawMessage, Vote, VoteKind,
 };
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Carried, Declined, Forward, Forwarded, Grant, Part,
+    Answer, AnswerBody, Approval, ApprovalRequest, Carried, Declined, Forward, Forwarded, Part,
     RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer, SigningSet,
     Verdict,
 };
@@ -108,13 +108,13 @@ fn without_extension_sets() -> ShareRequest {
     ShareRequest { sets: order().sets[..2].to_vec(), ..order() }
 }
 
-fn ask_grant(members: u64) -> ApprovalRequest {
+fn approval_request(members: u64) -> ApprovalRequest {
     let ShareRequest { session, chain, key, setup, fields, extension, .. } = order();
     let asked = (1..=members).map(|member| (id(member), signer(member as u8).incarnation));
     ApprovalRequest { session, chain, key, setup, fields, extension, asked: asked.collect() }
 }
 
-fn raw_order(message: RawMessage) -> RawShareRequest {
+fn raw_share_request(message: RawMessage) -> RawShareRequest {
     let ShareRequest { session, chain, key, setup, sets, .. } = order();
     RawShareRequest { session, chain, key, setup, message, sets }
 }
@@ -131,7 +131,7 @@ fn raw_messages() -> Vec<Message> {
         celestia(0, 0),
         celestia(MAX_RAW_BYTES, MAX_RAW_BYTES),
     ];
-    let orders = messages.map(|message| Message::RawShareRequest(raw_order(message)));
+    let orders = messages.map(|message| Message::RawShareRequest(raw_share_request(message)));
     let share = |set| SetShare { set, part: Part::Vote, share: RawShare([7; 32]) };
     let mut bodies = vec![
         RawAnswerBody::Shares(vec![]),
@@ -195,7 +195,7 @@ fn every_outcome() -> Vec<Message> {
     outcomes.into_iter().map(forwarded).collect()
 }
 
-/// Orders and requests for grants with extensions of every form.
+/// Requests for shares and approvals with extensions of every form.
 fn every_extension() -> Vec<Message> {
     let forms = [
         None,
@@ -209,7 +209,7 @@ fn every_extension() -> Vec<Message> {
         let order = ShareRequest { extension: extension.clone(), ..order() };
         [
             Message::ShareRequest(order),
-            Message::ApprovalRequest(ApprovalRequest { extension, ..ask_grant(15) }),
+            Message::ApprovalRequest(ApprovalRequest { extension, ..approval_request(15) }),
         ]
     };
     forms.into_iter().flat_map(both).collect()
@@ -221,7 +221,7 @@ fn every_message() -> Vec<Message> {
     let nothing = ShareRequest { sets: vec![], extension: None, ..without_extension_sets() };
     let mut all = vec![
         Message::ShareRequest(nothing),
-        Message::ApprovalRequest(ask_grant(1)),
+        Message::ApprovalRequest(approval_request(1)),
         Message::Commitments(vec![]),
         Message::Commitments((0..=255).map(|byte| RawCommitment([byte; 64])).collect()),
         Message::NeedCommitments(0),
@@ -248,7 +248,11 @@ fn every_message() -> Vec<Message> {
         AnswerBody::Shares(vec![share(0), share(9)]),
     ];
     let incarnation = Incarnation { number: 7, id: [3; 16] };
-    bodies.push(AnswerBody::Grant(Grant { coordinator: id(15), content: [6; 32], incarnation }));
+    bodies.push(AnswerBody::Approval(Approval {
+        coordinator: id(15),
+        content: [6; 32],
+        incarnation,
+    }));
     bodies.extend(denials().into_iter().map(AnswerBody::Denied));
     bodies.extend(crate::protocol::ALL_FAILURES.map(AnswerBody::Failed));
     all.extend(
@@ -267,7 +271,7 @@ fn every_message() -> Vec<Message> {
             setups: vec![SetupHash([8; 32]), SetupHash([9; 32])],
             ..Report::of(chain(), key())
         }));
-        let ask = ApprovalRequest { fields: fields.clone(), ..ask_grant(15) };
+        let ask = ApprovalRequest { fields: fields.clone(), ..approval_request(15) };
         all.push(Message::ApprovalRequest(ask));
         all.push(Message::Forward(Forward {
             id: RequestId(0),
@@ -317,14 +321,15 @@ fn a_greeting_arrives_as_it_was_sent_and_only_as_a_greeting() {
     assert_eq!(decode_hello(encode(Message::Ping(1)).unwrap().0), Err(WireError::Hello));
 }
 
-/// An order on the wire, changed by the test.
-fn bad_order(change: impl FnOnce(&mut pb::Order)) -> WireError {
-    let Some(Body::Order(mut order)) = encode(Message::ShareRequest(order())).unwrap().0.body
+/// A share request on the wire, changed by the test.
+fn bad_order(change: impl FnOnce(&mut pb::ShareRequest)) -> WireError {
+    let Some(Body::ShareRequest(mut order)) =
+        encode(Message::ShareRequest(order())).unwrap().0.body
     else {
         panic!("an order");
     };
     change(&mut order);
-    decode(Envelope { body: Some(Body::Order(order)) }).unwrap_err()
+    decode(Envelope { body: Some(Body::ShareRequest(order)) }).unwrap_err()
 }
 
 fn bad_vote(change: impl FnOnce(&mut pb::Vote)) -> WireError {
@@ -383,7 +388,7 @@ fn refuses_fields_that_no_block_has() {
 #[test]
 fn refuses_signing_sets_that_no_cluster_has() {
     assert_eq!(bad_order(|order| order.sets[0].signers.clear()), WireError::Empty("signers"));
-    let twin = |order: &mut pb::Order| {
+    let twin = |order: &mut pb::ShareRequest| {
         let signer = order.sets[0].signers[0].clone();
         order.sets[0].signers.push(signer);
     };
@@ -392,14 +397,15 @@ fn refuses_signing_sets_that_no_cluster_has() {
         let stranger = bad_order(|order| order.sets[0].signers[0].member = member);
         assert_eq!(stranger, WireError::Member(MemberIdError(member.into())));
     }
-    let crowd = |order: &mut pb::Order| {
+    let crowd = |order: &mut pb::ShareRequest| {
         let signer = order.sets[0].signers[0].clone();
         order.sets[0].signers = vec![signer; 16];
     };
     let too_many = WireError::TooMany { field: "signers", limit: 15, found: 16 };
     assert_eq!(bad_order(crowd), too_many);
     let numbered = |count: u32| {
-        let Some(Body::Order(order)) = encode(Message::ShareRequest(order())).unwrap().0.body
+        let Some(Body::ShareRequest(order)) =
+            encode(Message::ShareRequest(order())).unwrap().0.body
         else {
             panic!("an order");
         };
@@ -510,14 +516,14 @@ fn does_not_send_what_another_member_would_refuse() {
     assert!(reason.starts_with("two lines ä") && reason.len() <= MAX_REASON_BYTES);
 }
 
-/// An order for raw bytes on the wire, changed by the test.
-fn bad_raw_order(change: impl FnOnce(&mut pb::RawOrder)) -> WireError {
-    let order = Message::RawShareRequest(raw_order(celestia(3, 4)));
-    let Some(Body::RawOrder(mut order)) = encode(order).unwrap().0.body else {
+/// A share request for raw bytes on the wire, changed by the test.
+fn bad_raw_order(change: impl FnOnce(&mut pb::RawShareRequest)) -> WireError {
+    let order = Message::RawShareRequest(raw_share_request(celestia(3, 4)));
+    let Some(Body::RawShareRequest(mut order)) = encode(order).unwrap().0.body else {
         panic!("an order for raw bytes");
     };
     change(&mut order);
-    bad(Body::RawOrder(order))
+    bad(Body::RawShareRequest(order))
 }
 
 #[test]
@@ -529,15 +535,16 @@ fn refuses_orders_for_raw_bytes_that_no_member_sends() {
     assert_eq!(bad_raw_order(|order| order.message = None), WireError::Missing("raw bytes"));
     let too_many = |field, found| WireError::TooMany { field, limit: MAX_RAW_BYTES, found };
     let found = MAX_RAW_BYTES + 1;
-    let plain = Some(pb::raw_order::Message::Plain(vec![0; found]));
+    let plain = Some(pb::raw_share_request::Message::Plain(vec![0; found]));
     assert_eq!(bad_raw_order(|order| order.message = plain), too_many("raw bytes", found));
     let long = pb::CelestiaRaw { raw_bytes: vec![], unique_id: "x".repeat(found) };
-    let long = Some(pb::raw_order::Message::Celestia(long));
+    let long = Some(pb::raw_share_request::Message::Celestia(long));
     assert_eq!(bad_raw_order(|order| order.message = long), too_many("unique id", found));
     assert_eq!(bad_raw_order(|order| order.sets.clear()), WireError::Empty("sets"));
     let twin = bad_raw_order(|order| order.sets[1].id = order.sets[0].id);
     assert_eq!(twin, WireError::Duplicate { field: "sets", id: 0 });
-    let long = encode(Message::RawShareRequest(raw_order(RawMessage::Plain(vec![0; found]))));
+    let long =
+        encode(Message::RawShareRequest(raw_share_request(RawMessage::Plain(vec![0; found]))));
     assert_eq!(long.unwrap_err(), too_many("raw bytes", found), "nor is it sent");
 }
 

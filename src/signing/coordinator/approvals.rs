@@ -1,4 +1,4 @@
-//! Whole keys: collects grants, uses the key once a set of grants is complete, and takes its
+//! Whole keys: collects approvals, uses the key once a set of approvals is complete, and takes its
 //! signatures.
 
 use std::collections::BTreeSet;
@@ -6,30 +6,30 @@ use std::time::{Duration, Instant};
 
 use tracing::debug;
 
-use super::signing_session::{OpenGrants, measures_latency};
+use super::signing_session::{OpenApprovals, measures_latency};
 use super::{Action, Content, Coordinator, Present, find};
-use crate::backend::{GrantSet, Granting, KeyFault};
+use crate::backend::{ApprovalSet, Approving, KeyFault};
 use crate::protocol::{
-    ApprovalRequest, Declined, Grant, Message, Misbehaviour, SessionId, Verdict,
+    Approval, ApprovalRequest, Declined, Message, Misbehaviour, SessionId, Verdict,
 };
 use crate::signing::verified;
 use crate::signing::verified::Made;
 use crate::types::{ChainId, MemberId};
 use crate::watermark::Watermarked;
 
-/// Most grant sessions for one request. Limits the writes and messages that it causes.
+/// Most approval sessions for one request. Limits the writes and messages that it causes.
 const MOST_SESSIONS: u32 = 12;
 
-/// Time limit for this member's own grant. After it, another member is asked to coordinate: this
-/// member may not use the key without its own grant, and its disk is slow.
-const OWN_GRANT_TIMEOUT: Duration = Duration::from_millis(300);
+/// Time limit for this member's own approval. After it, another member is asked to coordinate: this
+/// member may not use the key without its own approval, and its disk is slow.
+const OWN_APPROVAL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Delay before a session that cannot complete is replaced, doubled each time.
 const OPEN_AGAIN: Duration = Duration::from_millis(10);
 
 impl Coordinator {
-    /// Asks the reachable members, this one included, for their grants, except those that could not
-    /// help before. Each call opens a session of its own, because grants of different sessions
+    /// Asks the reachable members, this one included, for their approvals, except those that could not
+    /// help before. Each call opens a session of its own, because approvals of different sessions
     /// never add up (I7).
     pub(super) fn open_session(&mut self, chain: &ChainId, previous: SessionId, now: Instant) {
         let id = self.next_session();
@@ -37,7 +37,7 @@ impl Coordinator {
         let Some(session) = find(&mut self.chain_queues, chain, previous) else { return };
         asked.retain(|member, _| !session.excluded.contains(member));
         let members: BTreeSet<MemberId> = asked.keys().copied().collect();
-        if let Some(open) = &session.grants {
+        if let Some(open) = &session.approvals {
             // A new member can make the quorum. If one has only left, keep the open session.
             let nobody_new = open.asked.is_superset(&members) && session.has_live_set();
             if open.set.is_none() || nobody_new {
@@ -47,7 +47,7 @@ impl Coordinator {
         session.hedge_at = None;
         let needed = usize::from(session.key.threshold.t());
         let is_enough = asked.len() >= needed;
-        // This member must grant too. A request of its own validator can wait for more members. A
+        // This member must approve too. A request of its own validator can wait for more members. A
         // forwarded one is returned, because its sender can ask others.
         if !asked.contains_key(&me) && (is_enough || session.is_forwarded()) {
             let why = "its disk is not proven to be current yet";
@@ -56,10 +56,10 @@ impl Coordinator {
         if !is_enough || session.trace.sets >= MOST_SESSIONS {
             return;
         }
-        // Open the grant set before asking, so that it records exactly who was asked.
+        // Open the approval set before asking, so that it records exactly who was asked.
         let (key, fields) = (&session.key, session.fields.clone());
         let extension = session.extension.clone().filter(|_| session.wants_extension());
-        let set = GrantSet::new(Granting {
+        let set = ApprovalSet::new(Approving {
             session: id,
             coordinator: me,
             asked: asked.clone(),
@@ -77,9 +77,9 @@ impl Coordinator {
         session.id = id;
         session.trace.sets = session.trace.sets.saturating_add(1);
         session.trace.ordered.get_or_insert(now);
-        session.hedge_at = Some(now + OWN_GRANT_TIMEOUT);
-        session.grants =
-            Some(OpenGrants { asked: members, refused: BTreeSet::new(), set: Some(set) });
+        session.hedge_at = Some(now + OWN_APPROVAL_TIMEOUT);
+        session.approvals =
+            Some(OpenApprovals { asked: members, refused: BTreeSet::new(), set: Some(set) });
         // Ask the others first: this member then writes while the messages travel.
         let others = asked.keys().copied().filter(|&member| member != me);
         let requests = others.chain([me]).map(|to| {
@@ -95,13 +95,13 @@ impl Coordinator {
         }
     }
 
-    /// The timer of a session has expired. If this member's own grant is still missing, another
+    /// The timer of a session has expired. If this member's own approval is still missing, another
     /// member must coordinate. Otherwise a session that cannot complete is replaced.
     pub(super) fn session_is_late(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
         let me = self.member_table.me();
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
-        let open = session.grants.as_ref().and_then(|open| open.set.as_ref());
-        let own_is_late = open.is_some_and(|set| !set.granted().contains(&me))
+        let open = session.approvals.as_ref().and_then(|open| open.set.as_ref());
+        let own_is_late = open.is_some_and(|set| !set.approved().contains(&me))
             && session.has_live_set()
             && session.key.members.len() > 1;
         if !own_is_late {
@@ -122,8 +122,8 @@ impl Coordinator {
         self.finish_all(session, &Err(Declined::KeyUnavailable(why.to_owned())));
     }
 
-    /// A member will not grant in this session, or can no longer be reached.
-    pub(super) fn lost_grant(
+    /// A member will not approve in this session, or can no longer be reached.
+    pub(super) fn lost_approval(
         &mut self,
         chain: &ChainId,
         id: SessionId,
@@ -131,13 +131,13 @@ impl Coordinator {
         now: Instant,
     ) {
         if member == self.member_table.me() {
-            // This member may not use the key without its own grant, so a new session would not
+            // This member may not use the key without its own approval, so a new session would not
             // help.
             let why = "its own watermark or settings forbid the grant";
             return self.end_as_unavailable(chain, id, why);
         }
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
-        if let Some(open) = &mut session.grants {
+        if let Some(open) = &mut session.approvals {
             open.refused.insert(member);
         }
         if !session.has_live_set() {
@@ -146,43 +146,43 @@ impl Coordinator {
         }
     }
 
-    /// Counts a grant. A complete set of grants is used for the key at once.
-    pub(super) fn granted(
+    /// Counts an approval. A complete set of approvals is used for the key at once.
+    pub(super) fn approved(
         &mut self,
         chain: &ChainId,
         id: SessionId,
         member: MemberId,
-        grant: Grant,
+        approval: Approval,
         receipt: Option<Watermarked>,
         present: Present<'_>,
     ) {
         let me = self.member_table.me();
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
-        let Some(open) = &mut session.grants else { return };
+        let Some(open) = &mut session.approvals else { return };
         let Some(mut set) = open.set.take() else { return };
         let counted = match (&receipt, member == me) {
-            // I3: this member's own grant counts only with the receipt of its write.
-            (Some(receipt), true) => set.add_own(id, &grant, receipt),
-            _ => set.add(member, id, &grant),
+            // I3: this member's own approval counts only with the receipt of its write.
+            (Some(receipt), true) => set.add_own(id, &approval, receipt),
+            _ => set.add(member, id, &approval),
         };
         if let Err(why) = counted {
-            debug!(%chain, %member, %why, "a grant does not count");
+            debug!(%chain, %member, %why, "an approval does not count");
             open.set = Some(set);
-            self.actions.push(Action::Blame { member, kind: Misbehaviour::WrongGrant });
-            self.lost_grant(chain, id, member, present.now);
+            self.actions.push(Action::Blame { member, kind: Misbehaviour::WrongApproval });
+            self.lost_approval(chain, id, member, present.now);
             return self.resume_waiting(chain, present);
         }
-        let signers = set.granted().iter().copied().collect();
+        let signers = set.approved().iter().copied().collect();
         match set.complete() {
             Err(set) => open.set = Some(*set),
-            Ok(granted) => {
+            Ok(approved) => {
                 session.trace.signers = signers;
                 let content = Content {
                     fields: session.fields.clone(),
                     extension: session.extension.clone().filter(|_| session.wants_extension()),
                     wants_vote: session.wants_vote(),
                 };
-                self.actions.push(Action::UseKey { chain: chain.clone(), content, granted });
+                self.actions.push(Action::UseKey { chain: chain.clone(), content, approved });
             }
         }
     }

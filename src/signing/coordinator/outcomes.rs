@@ -184,7 +184,7 @@ impl Coordinator {
 }
 
 fn not_in_time(session: &SigningSession) -> String {
-    if session.grants.as_ref().is_some_and(|grants| grants.set.is_none()) {
+    if session.approvals.as_ref().is_some_and(|approvals| approvals.set.is_none()) {
         return "the key has not answered in time".to_owned();
     }
     if session.trace.sets == 0 {

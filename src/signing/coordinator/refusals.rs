@@ -36,7 +36,7 @@ impl Coordinator {
             AnswerBody::Shares(shares) => {
                 shares.iter().all(|share| session.sets.asked_in(member, share.set))
             }
-            AnswerBody::Grant(_) | AnswerBody::Denied(_) | AnswerBody::Failed(_) => {
+            AnswerBody::Approval(_) | AnswerBody::Denied(_) | AnswerBody::Failed(_) => {
                 session.asked(member)
             }
         }
@@ -51,7 +51,7 @@ impl Coordinator {
         }
     }
 
-    /// A member could not give the share or grant that it was asked for.
+    /// A member could not give the share or approval that it was asked for.
     pub(super) fn failed(
         &mut self,
         chain: &ChainId,
@@ -101,7 +101,7 @@ impl Coordinator {
             }
         }
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
-        // Open another grant session or signing set without the cause.
+        // Open another approval session or signing set without the cause.
         if again && session.key.is_whole() && failure == Failure::SupersededSigner {
             self.open_session(chain, id, present.now);
             return self.resume_waiting(chain, present);
@@ -146,7 +146,7 @@ impl Coordinator {
         self.log_limits.entry((member, failure)).or_insert_with(fresh).line(now) == Line::Write
     }
 
-    /// Ends the signing sets, or the grant session, that name a superseded incarnation: other
+    /// Ends the signing sets, or the approval session, that name a superseded incarnation: other
     /// members that know of it would refuse them. `false` if there are none.
     fn end_superseded(&mut self, chain: &ChainId, id: SessionId) -> bool {
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return false };
@@ -160,8 +160,8 @@ impl Coordinator {
                 session.excluded.insert(member);
             }
         }
-        if let Some(grants) = session.grants.as_mut().filter(|_| !over.is_empty()) {
-            grants.refused.clone_from(&grants.asked);
+        if let Some(approvals) = session.approvals.as_mut().filter(|_| !over.is_empty()) {
+            approvals.refused.clone_from(&approvals.asked);
         }
         !over.is_empty()
     }

@@ -122,7 +122,7 @@ impl Coordinator {
     ) {
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
         if session.key.is_whole() {
-            return self.lost_grant(chain, id, member, now);
+            return self.lost_approval(chain, id, member, now);
         }
         session.sets.end(member, sets);
         if session.is_complete() || session.has_live_set() {
@@ -153,7 +153,7 @@ impl Coordinator {
     ) {
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
         if session.key.is_whole() {
-            self.lost_grant(chain, id, member, present.now);
+            self.lost_approval(chain, id, member, present.now);
             return self.resume_waiting(chain, present);
         }
         session.sets.end(member, sets);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::open_sets::OpenSets;
 use super::{Content, Origin};
-use crate::backend::GrantSet;
+use crate::backend::ApprovalSet;
 use crate::frost::{RawShare, SigningPackage};
 use crate::privval::{Extension, ExtensionSignature, Fields, sign_bytes};
 use crate::protocol::{Carried, Part, SessionId};
@@ -55,8 +55,8 @@ pub(crate) struct SigningSession {
     pub(crate) carried: BTreeSet<MemberId>,
     pub(crate) requests: Vec<SigningRequest>,
     pub(crate) sets: OpenSets,
-    /// The grants that are being collected, if the key is whole.
-    pub(crate) grants: Option<OpenGrants>,
+    /// The approvals that are being collected, if the key is whole.
+    pub(crate) approvals: Option<OpenApprovals>,
     pub(crate) vote: Option<Verified>,
     /// The vote was already signed. Only the extension is signed now.
     pub(crate) is_repeat: bool,
@@ -76,12 +76,12 @@ pub(crate) struct SigningSession {
     answers: Vec<TracedAnswer>,
 }
 
-pub(crate) struct OpenGrants {
+pub(crate) struct OpenApprovals {
     pub(crate) asked: BTreeSet<MemberId>,
-    /// Members that will not grant in this session.
+    /// Members that will not approve in this session.
     pub(crate) refused: BTreeSet<MemberId>,
     /// `None` once the set was complete: the key is being used.
-    pub(crate) set: Option<GrantSet>,
+    pub(crate) set: Option<ApprovalSet>,
 }
 
 impl SigningSession {
@@ -102,7 +102,7 @@ impl SigningSession {
             carried,
             requests: vec![request],
             sets: OpenSets::default(),
-            grants: None,
+            approvals: None,
             is_repeat: vote.is_some(),
             vote,
             extension_signature: None,
@@ -186,23 +186,23 @@ impl SigningSession {
 
     /// Members of live sets that have not answered.
     pub(crate) fn late(&self) -> BTreeSet<MemberId> {
-        if let Some(grants) = &self.grants {
-            return grants.late();
+        if let Some(approvals) = &self.approvals {
+            return approvals.late();
         }
         self.sets.late()
     }
 
     pub(crate) fn asked(&self, member: MemberId) -> bool {
-        match &self.grants {
-            Some(grants) => grants.asked.contains(&member),
+        match &self.approvals {
+            Some(approvals) => approvals.asked.contains(&member),
             None => self.sets.asked(member),
         }
     }
 
-    /// Members that were asked in live signing sets, or in the present grant session.
+    /// Members that were asked in live signing sets, or in the present approval session.
     pub(crate) fn asked_members(&self) -> impl Iterator<Item = MemberId> {
-        let grants = self.grants.iter().flat_map(|grants| &grants.asked);
-        self.sets.asked_members().chain(grants.copied())
+        let approvals = self.approvals.iter().flat_map(|approvals| &approvals.asked);
+        self.sets.asked_members().chain(approvals.copied())
     }
 
     /// Counts one more failure of a member, and returns how many there have been.
@@ -212,15 +212,15 @@ impl SigningSession {
         *troubles
     }
 
-    /// A member that was asked for its grant is gone. Its return may make the quorum, so it
+    /// A member that was asked for its approval is gone. Its return may make the quorum, so it
     /// justifies a new session, but only once: a member that keeps reconnecting would end every
-    /// session before the others have granted.
+    /// session before the others have approved.
     pub(crate) fn ask_again_when_back(&mut self, member: MemberId) {
-        if self.grants.is_some()
+        if self.approvals.is_some()
             && self.trouble(member) == 1
-            && let Some(grants) = &mut self.grants
+            && let Some(approvals) = &mut self.approvals
         {
-            grants.asked.remove(&member);
+            approvals.asked.remove(&member);
         }
     }
 
@@ -246,15 +246,15 @@ impl SigningSession {
 
     pub(crate) fn has_live_set(&self) -> bool {
         let needed = usize::from(self.key.threshold.t());
-        if let Some(grants) = &self.grants {
-            return grants.is_live(needed);
+        if let Some(approvals) = &self.approvals {
+            return approvals.is_live(needed);
         }
         self.sets.has_live()
     }
 
     /// Whether the whole key is being used for this session, with exactly this content.
     pub(crate) fn waits_for(&self, content: &Content) -> bool {
-        self.grants.as_ref().is_some_and(|grants| grants.set.is_none())
+        self.approvals.as_ref().is_some_and(|approvals| approvals.set.is_none())
             && self.fields == content.fields
             && self.wants_vote() == content.wants_vote
             && self.extension.as_ref().filter(|_| self.wants_extension())
@@ -320,11 +320,11 @@ pub(crate) fn message_of<'e>(
     })
 }
 
-impl OpenGrants {
+impl OpenApprovals {
     fn late(&self) -> BTreeSet<MemberId> {
         let Some(set) = &self.set else { return BTreeSet::new() };
         let silent = self.asked.difference(&self.refused);
-        silent.filter(|member| !set.granted().contains(member)).copied().collect()
+        silent.filter(|member| !set.approved().contains(member)).copied().collect()
     }
 
     /// Whether the session can still complete, or has completed.

@@ -65,7 +65,7 @@ pub(super) const fn of_answer(answer: &AnswerBody) -> Option<Misbehaviour> {
     match answer {
         AnswerBody::Failed(failure) => of_failure(*failure),
         AnswerBody::Denied(Denial::HeightJump { .. }) => Some(Misbehaviour::HeightJump),
-        AnswerBody::Denied(_) | AnswerBody::Shares { .. } | AnswerBody::Grant(_) => None,
+        AnswerBody::Denied(_) | AnswerBody::Shares { .. } | AnswerBody::Approval(_) => None,
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::hindrance::Hindrance;
-use crate::backend::{Granted, KeyFault, Signatures};
+use crate::backend::{Approved, KeyFault, Signatures};
 use crate::frost::HedgeSecret;
 use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
 use crate::protocol::{LinkId, Message, Misbehaviour, SignedIncarnation, Verdict};
@@ -105,7 +105,7 @@ pub enum Input {
     Adopted,
     /// [`Effect::Adopt`], [`Effect::BeginIncarnation`] or [`Effect::Prove`] has failed.
     AdoptionFailed,
-    /// [`Effect::Prove`] is done: this member may give shares and grants.
+    /// [`Effect::Prove`] is done: this member may give shares and approvals.
     Proven,
     /// The validator of this request does not wait any more.
     Abandoned(u64),
@@ -203,8 +203,8 @@ pub enum Effect {
     /// [`Input::KeyUsed`]. At most one call for each chain runs at a time.
     UseKey {
         chain: ChainId,
-        /// The receipt of a complete set of grants, with the bytes (I7).
-        granted: Granted,
+        /// The receipt of a complete set of approvals, with the bytes (I7).
+        approved: Approved,
     },
     /// Use the whole key of a chain for raw bytes, as [`Self::UseKey`]. Answered by
     /// [`Input::KeyUsedRaw`].
@@ -324,7 +324,7 @@ pub struct PeerSnapshot {
 
 #[derive(Clone, Debug, Default)]
 pub struct ChainSnapshot {
-    /// How many shares or grants a signature needs, with the present shares.
+    /// How many shares or approvals a signature needs, with the present shares.
     pub threshold: Option<Threshold>,
     /// The members that give them.
     pub holders: BTreeSet<MemberId>,

@@ -297,7 +297,7 @@ fn commitments_that_have_come_before_are_not_taken_again() {
     let request = requests(&mut cluster, prevote(5, 1, 6)).remove(0).1;
     let used: Vec<RawCommitment> =
         request.sets[0].signers.values().map(|signer| signer.commitment).collect();
-    // Its own and the leader's, which it has learned from the order.
+    // Its own and the leader's, which it has learned from the share request.
     say(&mut cluster, 2, 1, Message::Commitments(used[1..].to_vec()));
     assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::ReplayedCommitment), 1);
     let fresh = raw(ED25519_BASEPOINT_POINT, ED25519_BASEPOINT_POINT);
@@ -337,13 +337,13 @@ fn who_asks_for_many_nonces_gets_a_few_at_a_time_and_no_more_than_two_pools_hold
 }
 
 #[test]
-fn a_grant_of_other_bytes_is_named_and_the_others_grants_suffice() {
+fn an_approval_of_other_bytes_is_named_and_the_others_approvals_suffice() {
     let mut cluster = Cluster::whole(3);
     cluster.tamper = Some(|message, from, _| {
         if let (Message::Answer(answer), true) = (message, from == id(2))
-            && let AnswerBody::Grant(grant) = &mut answer.body
+            && let AnswerBody::Approval(approval) = &mut answer.body
         {
-            grant.content[0] ^= 1;
+            approval.content[0] ^= 1;
         }
     });
     for height in 1..5 {
@@ -351,7 +351,7 @@ fn a_grant_of_other_bytes_is_named_and_the_others_grants_suffice() {
         is_signed(&reply.verdict);
         assert_eq!(reply.trace.signers, [id(1), id(3)]);
     }
-    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::WrongGrant), 4);
+    assert_eq!(known_for(&cluster, 1, 2, Misbehaviour::WrongApproval), 4);
 }
 
 #[test]

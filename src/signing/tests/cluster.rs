@@ -11,7 +11,7 @@ use rand_core::{TryCryptoRng, TryRng};
 use sha2::{Digest as _, Sha256};
 
 use super::process::{Disk, Process};
-use crate::backend::{Granted, KeyFault, Signatures};
+use crate::backend::{Approved, KeyFault, Signatures};
 use crate::frost::HedgeSecret;
 use crate::frost::deal::deal;
 use crate::privval::{
@@ -104,7 +104,7 @@ pub(super) struct Node {
     /// A whole key's receipts for raw bytes that it has not come to yet.
     pub(super) raw_uses: VecDeque<RawAllowed>,
     /// A whole key's receipts that it has not come to yet.
-    pub(super) uses: VecDeque<Granted>,
+    pub(super) uses: VecDeque<Approved>,
     pub(super) key_is: KeyIs,
     /// What is to be computed beside the engine.
     pub(super) tasks: VecDeque<Task>,
@@ -330,7 +330,7 @@ impl Cluster {
             let info = WholeKeyInfo {
                 chain: chain(),
                 public_key: PublicKey::ed25519(whole_key().verifying_key().to_bytes()),
-                grants: Threshold::majority(n).unwrap(),
+                approvals: Threshold::majority(n).unwrap(),
                 setup: SetupHash([1; 32]),
                 members: members.clone(),
                 message_limit,
@@ -700,26 +700,26 @@ impl Cluster {
 
     /// The same for the next thing; `false` if nothing waits.
     pub(super) fn use_one(&mut self, member: MemberId) -> bool {
-        if let Some(granted) = self.nodes.get_mut(&member).unwrap().uses.pop_front() {
+        if let Some(approved) = self.nodes.get_mut(&member).unwrap().uses.pop_front() {
             let sign = |bytes: &[u8]| {
                 Signature::new(Algorithm::Ed25519, whole_key().sign(bytes).to_bytes())
             };
             let result = match self.nodes[&member].key_is {
                 KeyIs::Broken => Err(KeyFault::Unreachable("gone".to_owned())),
                 KeyIs::Lying => Ok(Signatures {
-                    vote: granted.vote().map(|_| sign(b"other bytes")),
-                    extension: granted.extension().map(sign),
-                    non_rp: granted.non_rp().map(sign),
+                    vote: approved.vote().map(|_| sign(b"other bytes")),
+                    extension: approved.extension().map(sign),
+                    non_rp: approved.non_rp().map(sign),
                 }),
                 KeyIs::Forgetful => Ok(Signatures {
-                    vote: granted.vote().map(sign),
-                    extension: granted.extension().map(sign),
+                    vote: approved.vote().map(sign),
+                    extension: approved.extension().map(sign),
                     non_rp: None,
                 }),
                 KeyIs::Well | KeyIs::Slow => Ok(Signatures {
-                    vote: granted.vote().map(sign),
-                    extension: granted.extension().map(sign),
-                    non_rp: granted.non_rp().map(sign),
+                    vote: approved.vote().map(sign),
+                    extension: approved.extension().map(sign),
+                    non_rp: approved.non_rp().map(sign),
                 }),
             };
             self.input(member, Input::KeyUsed { chain: chain(), result });
@@ -749,7 +749,7 @@ impl Cluster {
                     let to = id(link % 100);
                     self.wire.push_back((me, to, message));
                 }
-                Effect::UseKey { granted, .. } => node.uses.push_back(granted),
+                Effect::UseKey { approved, .. } => node.uses.push_back(approved),
                 Effect::SignRaw { allowed, .. } => node.raw_uses.push_back(allowed),
                 Effect::RawReply(reply) => node.raw_replies.push(reply),
                 Effect::Compute(task) => node.tasks.push_back(*task),

@@ -177,7 +177,7 @@ fn raw_bytes_that_a_coordinator_has_signed_without_their_vote_are_counted_like_a
     assert!(answers.iter().all(|answer| matches!(answer, AnswerBody::Shares(_))));
 }
 
-/// Requests for shares or grants that the leader has sent and no member has received yet.
+/// Requests for shares or approvals that the leader has sent and no member has received yet.
 fn in_flight(cluster: &mut Cluster, extension: Extension) -> Vec<(MemberId, Message)> {
     cluster.ask_for(id(1), precommit(5, 1, 6), Some(extension));
     let requests = cluster.wire.drain(..).filter_map(|(_, to, message)| {
@@ -431,7 +431,7 @@ fn a_member_that_has_lost_the_bytes_is_sent_them_again() {
     }
 }
 
-/// The session and sets of the last lost order to a member.
+/// The session and sets of the last lost share request to a member.
 fn cluster_session(
     cluster: &Cluster,
     member: MemberId,
@@ -618,7 +618,7 @@ fn shares_for_a_link_that_has_ended_go_nowhere() {
 }
 
 #[test]
-fn a_whole_cluster_sends_a_megabyte_to_each_granter_once() {
+fn a_whole_cluster_sends_a_megabyte_to_each_approver_once() {
     let mut cluster = Cluster::of_whole_without_limit(3, &ALL);
     let (fields, extension) = (precommit(5, 1, 6), long(14));
     let verdict = answer(&mut cluster, 2, fields.clone(), &extension);

@@ -240,7 +240,7 @@ fn a_request_at_a_leader_that_hangs_is_sent_elsewhere_in_time() {
 #[test]
 fn a_new_leader_signs_what_the_old_one_has_begun_with_its_timestamp() {
     let mut cluster = Cluster::new(2, 3);
-    // The order reaches a follower, which records it; the leader dies before it hears of it.
+    // The share request reaches a follower, which records it; the leader dies before it hears of it.
     cluster.deaf = [id(1)].into();
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();

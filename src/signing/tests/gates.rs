@@ -40,7 +40,7 @@ fn deliver(cluster: &mut Cluster, to: MemberId, request: ShareRequest) {
     cluster.run();
 }
 
-/// Runs one order at a member and returns what it answers, if it answers.
+/// Runs one share request at a member and returns what it answers, if it answers.
 fn answer_to(cluster: &mut Cluster, to: MemberId, request: ShareRequest) -> Option<AnswerBody> {
     cluster.deaf.insert(id(1));
     cluster.held.clear();

@@ -226,7 +226,7 @@ fn until_a_change_is_settled_those_that_had_shares_before_it_are_named() {
         let input = Input::Generations { key: Arc::clone(&key), others: Vec::new(), unsettled };
         cluster.input(id(2), input);
         cluster.asks(id(1), id(2), Incarnation { number, id: [0; 16] });
-        let RecoveryBody::Given { signers, .. } = cluster.fence_answers_of(id(2)).remove(0).body
+        let RecoveryBody::Given { signers, .. } = cluster.recovery_answers_of(id(2)).remove(0).body
         else {
             panic!("refused")
         };

@@ -291,7 +291,7 @@ impl Cluster {
     }
 
     /// Runs; the answers to state recoveries that a seat has sent meanwhile, and nobody receives.
-    pub(super) fn fence_answers_of(&mut self, seat: MemberId) -> Vec<RecoveryAnswer> {
+    pub(super) fn recovery_answers_of(&mut self, seat: MemberId) -> Vec<RecoveryAnswer> {
         self.hold_back(move |from, _, it| from == seat && matches!(it, Message::RecoveryAnswer(_)));
         self.run();
         let answers = self.caught().into_iter().filter_map(|(_, _, message)| match message {

@@ -499,7 +499,7 @@ fn votes_are_computed_before_raw_bytes() {
     assert!(engine.has_raw_work() && engine.work_raw(now) && !engine.has_raw_work());
 }
 
-/// The order for a vote that member 1 sends to a member.
+/// The share request for a vote that member 1 sends to a member.
 fn vote_order_of(cluster: &mut Cluster, to: MemberId) -> ShareRequest {
     for height in 5..50 {
         cluster.ask(id(1), vote(VoteKind::Prevote, height, 1, 6), None);

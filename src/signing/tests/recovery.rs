@@ -11,7 +11,7 @@ use crate::protocol::{AnswerBody, Failure, Message, SignedIncarnation};
 use crate::signing::RawVerdict;
 use crate::types::{Incarnation, MemberId};
 
-/// With shares and with grants, in both sizes.
+/// With shares and with approvals, in both sizes.
 fn all_kinds() -> [Cluster; 4] {
     [
         Cluster::of_leaders(2, 3),
@@ -26,7 +26,7 @@ fn others(cluster: &Cluster, than: MemberId) -> Vec<MemberId> {
 }
 
 #[test]
-fn a_process_that_its_witness_proves_signs_at_once_and_asks_nobody() {
+fn a_process_that_its_boot_record_proves_signs_at_once_and_asks_nobody() {
     for mut cluster in all_kinds() {
         let b = id(2);
         assert!(cluster.signs(b, prevote(5, 1, 6)));
@@ -203,7 +203,7 @@ fn is_wanted(message: &Message) -> bool {
     )
 }
 
-/// Runs and gives what a member has answered to orders and requests for grants.
+/// Runs and gives what a member has answered to requests for shares and approvals.
 fn answers_of(cluster: &mut Cluster, member: MemberId) -> Vec<AnswerBody> {
     cluster.hold_back(move |from, _, it| from == member && matches!(it, Message::Answer(_)));
     cluster.run();

@@ -37,22 +37,22 @@ fn an_answer_waits_until_what_was_promised_and_the_life_are_on_disk() {
         cluster.run();
         assert_eq!(cluster.nodes[&y].writes.len(), 1);
         cluster.asks(b, y, Incarnation { number: 2, id: [0; 16] });
-        assert_eq!(cluster.fence_answers_of(y), []);
+        assert_eq!(cluster.recovery_answers_of(y), []);
         let mut steps: [fn(&mut Cluster, MemberId); 2] = [Cluster::keep_all, Cluster::write_all];
         if disk_first {
             steps.reverse();
         }
         let [first, second] = steps;
         first(&mut cluster, y);
-        assert_eq!(cluster.fence_answers_of(y), []);
+        assert_eq!(cluster.recovery_answers_of(y), []);
         second(&mut cluster, y);
-        let answers = cluster.fence_answers_of(y);
+        let answers = cluster.recovery_answers_of(y);
         assert_eq!(answers.len(), 1);
         let [Some(mark)] = &marks(&answers[0])[..] else { panic!("{answers:?}") };
         assert_eq!(mark.hrs(), prevote(5, 1, 6).hrs());
         // Asked again: all of it is on disk.
         cluster.asks(b, y, Incarnation { number: 2, id: [0; 16] });
-        assert_eq!(cluster.fence_answers_of(y).len(), 1);
+        assert_eq!(cluster.recovery_answers_of(y).len(), 1);
     }
 }
 
@@ -67,7 +67,7 @@ fn who_asks_again_takes_the_place_of_its_own_question_and_of_nobody_elses() {
     cluster.run();
     assert_eq!(cluster.nodes[&y].incarnations.len(), 2, "one write at a time for each member");
     cluster.keep_all(y);
-    let answers = cluster.fence_answers_of(y);
+    let answers = cluster.recovery_answers_of(y);
     let mut asked: Vec<u64> = answers.iter().map(|answer| answer.asked.number).collect();
     asked.sort_unstable();
     assert_eq!(asked, [3, 4]);
@@ -87,13 +87,13 @@ fn from_the_question_on_an_earlier_life_gets_nothing_be_it_on_disk_or_not() {
 }
 
 #[test]
-fn a_member_asks_for_no_fence_but_its_own() {
+fn a_member_asks_for_no_recovery_but_its_own() {
     let mut cluster = Cluster::of_leaders(2, 3);
     let [x, b, y] = members();
     // Signed by b, and sent on by x.
     let later = SignedIncarnation::unsigned(b, Incarnation { number: 2, id: [0; 16] });
     cluster.wire.push_back((x, y, Message::AskRecovery(later)));
-    assert_eq!(cluster.fence_answers_of(y), []);
+    assert_eq!(cluster.recovery_answers_of(y), []);
     assert!(cluster.signs(b, prevote(5, 1, 6)), "the incarnation of b is what it was");
     cluster.crash(b);
     assert!(cluster.signs(x, prevote(6, 1, 6)), "and that of x, too");
@@ -101,7 +101,7 @@ fn a_member_asks_for_no_fence_but_its_own() {
 }
 
 #[test]
-fn a_life_that_comes_while_a_fence_is_taken_over_waits_for_its_own_write() {
+fn a_life_that_comes_while_a_recovery_is_taken_over_waits_for_its_own_write() {
     let mut cluster = Cluster::of_leaders(2, 3);
     let [x, b, y] = members();
     let old = cluster.disk(b);
@@ -114,18 +114,18 @@ fn a_life_that_comes_while_a_fence_is_taken_over_waits_for_its_own_write() {
     cluster.join(b, &[x, y]);
     // The recovery's own writes are on their way when y begins anew.
     cluster.asks(y, b, Incarnation { number: 2, id: [0; 16] });
-    assert_eq!(cluster.fence_answers_of(b), []);
+    assert_eq!(cluster.recovery_answers_of(b), []);
     assert!(cluster.keep_one(b), "what the state recovery has found");
     cluster.write_all(b);
-    assert_eq!(cluster.fence_answers_of(b), [], "the life of y is not on disk");
+    assert_eq!(cluster.recovery_answers_of(b), [], "the life of y is not on disk");
     assert!(cluster.keep_one(b), "the incarnation of y");
-    assert_eq!(cluster.fence_answers_of(b).len(), 1);
+    assert_eq!(cluster.recovery_answers_of(b).len(), 1);
     assert!(cluster.keep_one(b), "the boot record");
     assert!(cluster.is_state_current(b));
 }
 
 #[test]
-fn nothing_is_proven_before_all_that_the_fence_has_found_is_on_disk() {
+fn nothing_is_proven_before_all_that_the_recovery_has_found_is_on_disk() {
     for file_first in [false, true] {
         let mut cluster = Cluster::of_leaders(2, 3);
         let [x, b, y] = members();
@@ -167,7 +167,7 @@ fn a_member_that_has_lost_its_state_answers_nobody_before_it_is_proven() {
     cluster.connect(x, b);
     cluster.connect(x, y);
     cluster.connect(b, y);
-    assert_eq!(cluster.fence_answers_of(b), []);
+    assert_eq!(cluster.recovery_answers_of(b), []);
     cluster.keep_all(y);
     cluster.run();
     assert!(cluster.is_state_current(b), "y answers unproven, as it has lost nothing");
@@ -194,7 +194,7 @@ fn what_others_have_recorded_of_lives_is_taken_over() {
     assert!(cluster.is_state_current(b));
     assert_eq!(cluster.disk(b).incarnations[&y].incarnation(), signed_incarnation);
     cluster.asks(y, b, Incarnation { number: 1, id: [0; 16] });
-    let answers = cluster.fence_answers_of(b);
+    let answers = cluster.recovery_answers_of(b);
     assert!(matches!(answers[0].body, RecoveryBody::Refused(_)), "{answers:?}");
 }
 
@@ -405,7 +405,7 @@ fn what_is_held_of_a_chain_that_is_not_served_is_told_at_once() {
     let (chain, key) = unconfigured_chains("joined");
     let answer = |cluster: &mut Cluster, number| {
         cluster.asks(b, y, Incarnation { number, id: [0; 16] });
-        let mut answers = cluster.fence_answers_of(y);
+        let mut answers = cluster.recovery_answers_of(y);
         let RecoveryBody::Given { watermarks, signers, .. } = answers.remove(0).body else {
             panic!("refused")
         };

@@ -240,7 +240,7 @@ fn a_whole_key_signs_no_raw_bytes_before_its_member_is_proven() {
 }
 
 #[test]
-fn an_unproven_member_gives_neither_share_nor_raw_share_nor_grant_nor_nonces() {
+fn an_unproven_member_gives_neither_share_nor_raw_share_nor_approval_nor_nonces() {
     for mut cluster in [Cluster::speaking(2, 2, |_| RAW), Cluster::whole_of_leaders(2)] {
         let (x, b) = (id(1), id(2));
         cluster.input(x, Input::Leader(Some(x)));
@@ -333,7 +333,7 @@ fn a_start_that_could_not_be_recorded_is_answered_when_it_asks_again() {
 }
 
 #[test]
-fn a_member_that_cannot_write_what_its_fence_has_found_is_never_proven_and_says_so() {
+fn a_member_that_cannot_write_what_its_recovery_has_found_is_never_proven_and_says_so() {
     for failure in [Input::AdoptionFailed, Input::WriteFailed { chain: chain() }] {
         let mut cluster = Cluster::of_leaders(2, 3);
         let [x, b, y] = members();

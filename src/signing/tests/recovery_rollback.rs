@@ -21,7 +21,7 @@ fn m(block: u8) -> Fields {
     prevote(5, block, 6)
 }
 
-/// With shares and with grants.
+/// With shares and with approvals.
 fn both_kinds() -> [Cluster; 2] {
     let mut both = [Cluster::of_leaders(2, 3), Cluster::whole_of_leaders(3)];
     for cluster in &mut both {
@@ -123,7 +123,7 @@ fn the_own_disk_is_compared_with_the_answers_and_not_before_them() {
 }
 
 #[test]
-fn an_answer_to_an_earlier_fence_proves_nothing() {
+fn an_answer_to_an_earlier_recovery_proves_nothing() {
     for mut cluster in both_kinds() {
         let [x, b, y] = members();
         let old = cluster.disk(b);

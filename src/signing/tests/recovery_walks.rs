@@ -186,7 +186,7 @@ fn walk(cluster: fn() -> Cluster, seeds: std::ops::Range<u64>, steps: usize) {
 }
 
 #[test]
-fn no_walk_of_three_members_with_grants_signs_two_contents() {
+fn no_walk_of_three_members_with_approvals_signs_two_contents() {
     walk(|| Cluster::whole_of_leaders(3), 0..100, 1500);
 }
 

@@ -1,11 +1,11 @@
-//! Whole keys: grants in the place of shares, and a key that is used with a complete set of them (I7).
+//! Whole keys: approvals in the place of shares, and a key that is used with a complete set of them (I7).
 
 use std::time::Duration;
 
 use super::cluster::{Cluster, KeyIs, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, Fields, extension_sign_bytes, sign_bytes};
 use crate::protocol::{
-    Answer, AnswerBody, ApprovalRequest, Carried, Declined, Failure, Forward, Grant, Message,
+    Answer, AnswerBody, Approval, ApprovalRequest, Carried, Declined, Failure, Forward, Message,
     Outcome, RequestId, Signed, Standing,
 };
 use crate::signing::{Input, Verdict};
@@ -23,7 +23,7 @@ fn signature(cluster: &Cluster, verdict: &Verdict, fields: &Fields) -> Vec<u8> {
     bytes.to_vec()
 }
 
-/// Requests for grants that the leader has sent for these fields and that nobody has received yet.
+/// Requests for approvals that the leader has sent for these fields and that nobody has received yet.
 fn asks_in_flight(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, ApprovalRequest)> {
     cluster.ask(id(1), fields, None);
     let asks = cluster.wire.drain(..).filter_map(|(_, to, message)| match message {
@@ -33,7 +33,7 @@ fn asks_in_flight(cluster: &mut Cluster, fields: Fields) -> Vec<(MemberId, Appro
     asks.collect()
 }
 
-/// Runs one request for a grant at a member and returns what it answers, if it answers.
+/// Runs one request for an approval at a member and returns what it answers, if it answers.
 fn answer_to(cluster: &mut Cluster, to: MemberId, ask: ApprovalRequest) -> Option<AnswerBody> {
     cluster.deaf.insert(id(1));
     cluster.held.clear();
@@ -77,7 +77,7 @@ fn survives_the_loss_of_fewer_than_half_and_signs_nothing_with_fewer_than_a_majo
 }
 
 #[test]
-fn an_extension_is_signed_with_its_precommit_and_a_fresh_one_takes_fresh_grants() {
+fn an_extension_is_signed_with_its_precommit_and_a_fresh_one_takes_fresh_approvals() {
     let mut cluster = Cluster::whole(3);
     let fields = precommit(5, 1, 6);
     let verify = |cluster: &Cluster, verdict: &Verdict, extension: &[u8]| {
@@ -122,7 +122,7 @@ fn an_extension_of_just_the_length_that_the_key_signs_is_signed() {
 }
 
 #[test]
-fn no_grant_leaves_before_its_watermark_is_on_disk() {
+fn no_approval_leaves_before_its_watermark_is_on_disk() {
     let mut cluster = Cluster::whole(3);
     let (to, ask) = asks_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
     cluster.nodes.get_mut(&to).unwrap().slow_disk = true;
@@ -132,10 +132,11 @@ fn no_grant_leaves_before_its_watermark_is_on_disk() {
     cluster.deaf.insert(id(1));
     cluster.write_all(to);
     cluster.run();
-    let grants = cluster.held.iter().filter(|(from, _, message)| {
-        *from == to && matches!(message, Message::Answer(Answer { body: AnswerBody::Grant(_), .. }))
+    let approvals = cluster.held.iter().filter(|(from, _, message)| {
+        *from == to
+            && matches!(message, Message::Answer(Answer { body: AnswerBody::Approval(_), .. }))
     });
-    assert_eq!(grants.count(), 2);
+    assert_eq!(approvals.count(), 2);
 }
 
 #[test]
@@ -145,7 +146,7 @@ fn the_key_is_not_used_without_the_signers_own_watermark_on_disk() {
     cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert!(cluster.nodes[&id(1)].uses.is_empty(), "two others have granted; the own is missing");
+    assert!(cluster.nodes[&id(1)].uses.is_empty(), "two others have approved; the own is missing");
     cluster.write_all(id(1));
     cluster.run();
     assert_eq!(cluster.nodes[&id(1)].uses.len(), 1);
@@ -178,7 +179,7 @@ fn a_signers_slow_disk_is_waited_for_a_moment_and_longer_where_nobody_else_can_s
 }
 
 #[test]
-fn grants_that_are_refused_for_a_moment_are_asked_for_again_soon() {
+fn approvals_that_are_refused_for_a_moment_are_asked_for_again_soon() {
     let mut cluster = Cluster::whole(3);
     cluster.kill(id(3));
     cluster.tamper = Some(|message, _, _| {
@@ -195,11 +196,11 @@ fn grants_that_are_refused_for_a_moment_are_asked_for_again_soon() {
 }
 
 #[test]
-fn a_member_grants_one_content_at_one_step_whoever_asks() {
+fn a_member_approves_one_content_at_one_step_whoever_asks() {
     let mut cluster = Cluster::whole(3);
     let (to, ask) = asks_in_flight(&mut cluster, prevote(5, 1, 6)).remove(0);
     let conflict = ApprovalRequest { fields: prevote(5, 2, 6), ..ask.clone() };
-    assert!(matches!(answer_to(&mut cluster, to, ask), Some(AnswerBody::Grant(_))));
+    assert!(matches!(answer_to(&mut cluster, to, ask), Some(AnswerBody::Approval(_))));
     let refused = answer_to(&mut cluster, to, conflict);
     let conflicting = matches!(&refused, Some(AnswerBody::Denied(Denial::ConflictingData { .. })));
     assert!(conflicting, "{refused:?}");
@@ -248,7 +249,7 @@ fn a_session_that_names_a_superseded_life_of_another_member_gets_nothing() {
 }
 
 #[test]
-fn a_share_is_not_given_for_a_whole_key_nor_a_grant_for_a_split_one() {
+fn a_share_is_not_given_for_a_whole_key_nor_an_approval_for_a_split_one() {
     let mut split = Cluster::new(2, 3);
     let mut whole = Cluster::whole(3);
     let (to, ask) = asks_in_flight(&mut whole, prevote(5, 1, 6)).remove(0);
@@ -256,7 +257,7 @@ fn a_share_is_not_given_for_a_whole_key_nor_a_grant_for_a_split_one() {
     assert_eq!(answer_to(&mut split, to, ask), Some(AnswerBody::Failed(Failure::Malformed)));
 }
 
-/// Turns every grant of members 2 and 3 into something that must not count.
+/// Turns every approval of members 2 and 3 into something that must not count.
 fn spoil(cluster: &mut Cluster, tamper: fn(&mut Message, MemberId, MemberId)) -> Verdict {
     cluster.tamper = Some(tamper);
     let ticket = cluster.ask(id(1), prevote(5, 1, 6), None);
@@ -264,10 +265,10 @@ fn spoil(cluster: &mut Cluster, tamper: fn(&mut Message, MemberId, MemberId)) ->
     cluster.reply(id(1), ticket).unwrap().verdict
 }
 
-fn grant_of(message: &mut Message) -> Option<(&mut Answer, Grant)> {
+fn approval_of(message: &mut Message) -> Option<(&mut Answer, Approval)> {
     match message {
         Message::Answer(answer) => match answer.body {
-            AnswerBody::Grant(grant) => Some((answer, grant)),
+            AnswerBody::Approval(approval) => Some((answer, approval)),
             _ => None,
         },
         _ => None,
@@ -275,22 +276,22 @@ fn grant_of(message: &mut Message) -> Option<(&mut Answer, Grant)> {
 }
 
 #[test]
-fn grants_that_name_anything_else_do_not_count() {
+fn approvals_that_name_anything_else_do_not_count() {
     let spoilers: [fn(&mut Message, MemberId, MemberId); 3] = [
         |message, _, _| {
-            if let Some((answer, grant)) = grant_of(message) {
-                answer.body = AnswerBody::Grant(Grant { content: [9; 32], ..grant });
+            if let Some((answer, approval)) = approval_of(message) {
+                answer.body = AnswerBody::Approval(Approval { content: [9; 32], ..approval });
             }
         },
         |message, from, _| {
-            if let Some((answer, grant)) = grant_of(message) {
-                answer.body = AnswerBody::Grant(Grant { coordinator: from, ..grant });
+            if let Some((answer, approval)) = approval_of(message) {
+                answer.body = AnswerBody::Approval(Approval { coordinator: from, ..approval });
             }
         },
         |message, from, _| {
-            if let Some((answer, grant)) = grant_of(message) {
+            if let Some((answer, approval)) = approval_of(message) {
                 let incarnation = Incarnation { number: 9, ..incarnation(from) };
-                answer.body = AnswerBody::Grant(Grant { incarnation, ..grant });
+                answer.body = AnswerBody::Approval(Approval { incarnation, ..approval });
             }
         },
     ];
@@ -304,8 +305,8 @@ fn grants_that_name_anything_else_do_not_count() {
 }
 
 #[test]
-fn grants_of_different_sessions_never_add_up() {
-    // Of five, member 2 grants in the first session only, member 3 in the second only.
+fn approvals_of_different_sessions_never_add_up() {
+    // Of five, member 2 approves in the first session only, member 3 in the second only.
     let mut cluster = Cluster::whole(5);
     cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
     for dead in [4, 5] {
@@ -466,7 +467,7 @@ fn a_member_whose_disk_is_not_proven_blames_nobody_who_cannot_sign_without_it() 
 }
 
 #[test]
-fn a_member_whose_disk_is_not_proven_asks_nobody_for_a_grant_and_says_so_at_once() {
+fn a_member_whose_disk_is_not_proven_asks_nobody_for_an_approval_and_says_so_at_once() {
     for linked in [vec![id(2), id(3)], vec![id(2)]] {
         let mut cluster = Cluster::whole_of_leaders(3);
         cluster.hold_back(|from, to, it| match it {
@@ -537,7 +538,7 @@ fn a_member_is_asked_when_its_disk_is_proven_and_not_before() {
 }
 
 #[test]
-fn a_lower_vote_whose_grants_come_late_does_not_take_the_place_of_a_higher_one() {
+fn a_lower_vote_whose_approvals_come_late_does_not_take_the_place_of_a_higher_one() {
     let mut cluster = Cluster::whole(3);
     cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
@@ -573,7 +574,7 @@ fn a_successor_signs_exactly_what_a_dead_signer_had_begun() {
     cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Slow;
     cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.run();
-    assert_eq!(cluster.nodes[&id(1)].uses.len(), 1, "granted, and not signed");
+    assert_eq!(cluster.nodes[&id(1)].uses.len(), 1, "approved, and not signed");
     cluster.kill(id(1));
     cluster.lead(Some(id(2)));
     let conflict = cluster.answer(id(3), prevote(5, 2, 6), None).verdict;

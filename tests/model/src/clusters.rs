@@ -24,7 +24,7 @@ fn cluster(members: usize, threshold: usize) -> Protocol {
     Protocol {
         members,
         threshold,
-        grants: false,
+        approvals: false,
         heights: 1,
         contents: 2,
         deaths: vec![0; members + 1],
@@ -82,7 +82,7 @@ impl Protocol {
 pub fn clusters() -> Vec<Cluster> {
     let two = || cluster(3, 2);
     let three = || cluster(4, 3);
-    let whole = || Protocol { grants: true, ..cluster(3, 2) };
+    let whole = || Protocol { approvals: true, ..cluster(3, 2) };
     let check = |name, protocol| Cluster { name, part: Part::Check, blocks: false, protocol };
     let blocks = |name, protocol| Cluster { name, part: Part::Check, blocks: true, protocol };
     let deep = |name, protocol| Cluster { name, part: Part::Deep, blocks: false, protocol };

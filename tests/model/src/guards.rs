@@ -26,7 +26,7 @@ pub fn guards() -> Vec<Guard> {
         guard(Mutation::BeginsAtZero, "2-of-3, one killed", DoubleSign),
         guard(Mutation::NoWait, "2-of-3, one killed", DoubleSign),
         guard(Mutation::HalfIsEnough, "2-of-4, nothing fails", DoubleSign),
-        guard(Mutation::GrantsAddUp, "whole key of 3, rolled back after a kill", DoubleSign),
+        guard(Mutation::ApprovalsAddUp, "whole key of 3, rolled back after a kill", DoubleSign),
         guard(Mutation::NoProof, "2-of-3, rolled back after a kill", DoubleSign),
         guard(Mutation::NoOwnIncarnation, "whole key of 3, cloned", DoubleSign),
         guard(Mutation::NoOtherIncarnations, "2-of-3, rolled back after a kill", DoubleSign),

@@ -44,7 +44,7 @@ Usage: scripts/model COMMAND [OPTIONS]
   --story       prints each step of what was found
 
 No cluster may reach a state in which
-  - two contents at one height each have a complete session (t shares or grants of one session);
+  - two contents at one height each have a complete session (t shares or approvals of one session);
   - a mark went down by anything but the roll-back;
   - a member whose disk was not touched has given for two contents at one height;
   - nothing but faults can happen any more, and a member that runs is not proven, or nothing is

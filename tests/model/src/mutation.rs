@@ -11,8 +11,8 @@ pub enum Mutation {
     NoWait,
     /// I6: t of n with 2t = n.
     HalfIsEnough,
-    /// I7: grants of different sessions add up.
-    GrantsAddUp,
+    /// I7: approvals of different sessions add up.
+    ApprovalsAddUp,
     /// I8: an unproven member gives.
     NoProof,
     /// I8: nobody looks at the own incarnation that a session names.

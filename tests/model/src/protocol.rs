@@ -46,7 +46,7 @@ pub struct Protocol {
     pub members: usize,
     pub threshold: usize,
     /// One whole key: any t of those that a session names are enough.
-    pub grants: bool,
+    pub approvals: bool,
     pub heights: Height,
     pub contents: Content,
     /// How often the process in each slot may die, the copy's last.
@@ -135,7 +135,7 @@ impl Protocol {
     fn circles(&self) -> impl Iterator<Item = u8> + '_ {
         (0..1_u8 << self.members).filter(|circle| {
             let size = circle.count_ones() as usize;
-            size == self.threshold || (self.grants && size > self.threshold)
+            size == self.threshold || (self.approvals && size > self.threshold)
         })
     }
 
@@ -231,7 +231,7 @@ impl Protocol {
         })
     }
 
-    /// Every share and grant that a member would give for what it has promised. Giving one changes nothing else, so
+    /// Every share and approval that a member would give for what it has promised. Giving one changes nothing else, so
     /// nothing is missed if all are given at once, and states that differ in it alone are one.
     pub fn give_all(&self, state: &mut State) {
         for slot in 0..=self.members {
@@ -288,7 +288,7 @@ impl Protocol {
                     state.shares.iter().filter(|(other, _)| (other.height, other.content) == of);
                 alike.fold(0, |all, (_, givers)| all | givers)
             };
-            if enough(*givers) || (self.is(Mutation::GrantsAddUp) && enough(added())) {
+            if enough(*givers) || (self.is(Mutation::ApprovalsAddUp) && enough(added())) {
                 complete.push(of);
             }
         }

@@ -96,7 +96,7 @@ pub struct Process {
     pub mark_write: Write,
     pub lives: Lives,
     pub lives_write: Write,
-    /// Shares or grants that wait for the write of the mark.
+    /// Shares or approvals that wait for the write of the mark.
     pub withheld: BTreeSet<Session>,
     /// Answers to fences that wait for every write.
     pub due: BTreeSet<(Member, Incarnation, Option<Mark>)>,
@@ -152,7 +152,7 @@ pub struct State {
     /// Every question of a fence that was ever sent.
     pub asked: BTreeSet<(Member, Incarnation)>,
     pub answers: BTreeSet<Answer>,
-    /// Who has given a share or a grant, as a bit each. What is complete is not kept here.
+    /// Who has given a share or an approval, as a bit each. What is complete is not kept here.
     pub shares: BTreeMap<Session, u8>,
     /// What has been signed.
     pub signed: BTreeSet<(Height, Content)>,

@@ -68,7 +68,7 @@ fn a_restart_in_the_same_boot_is_proven_and_a_first_start_is_not() {
 }
 
 #[test]
-fn a_disk_that_is_ahead_of_its_witness_is_current() {
+fn a_disk_that_is_ahead_of_its_boot_record_is_current() {
     let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
     assert_eq!(run.proves(&[("a", 5), ("b", 9)]), Ok(()), "killed between disk and witness");
     assert_eq!(run.proves(&[("a", 4), ("b", 900)]), Ok(()), "raised offline");
@@ -92,7 +92,7 @@ fn each_file_has_its_own_sequence_and_none_makes_up_for_another() {
 }
 
 #[test]
-fn after_a_reboot_the_witness_says_nothing() {
+fn after_a_reboot_the_boot_record_says_nothing() {
     let run = Run::left_with(&files(&[("a", 4)]));
     let present = BootId([9; 16]);
     let rebooted = BootRecord::open_in_boot(run.0.path(), &OWNER, present).unwrap();
@@ -132,7 +132,7 @@ fn a_copy_cannot_start_while_the_process_or_any_of_its_writers_lives() {
 }
 
 #[test]
-fn looking_at_the_witness_leaves_it_as_it_is() {
+fn looking_at_the_boot_record_leaves_it_as_it_is() {
     let run = Run::left_with(&files(&[("a", 4)]));
     let before = run.content();
     run.proves(&[("a", 3)]).unwrap_err();
@@ -142,7 +142,7 @@ fn looking_at_the_witness_leaves_it_as_it_is() {
 }
 
 #[test]
-fn after_a_start_that_is_not_proven_the_witness_proves_nothing_and_still_contradicts() {
+fn after_a_start_that_is_not_proven_the_boot_record_proves_nothing_and_still_contradicts() {
     let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
     run.open().disown().unwrap();
     let disk = [("a", 4), ("b", 9)];
@@ -211,7 +211,7 @@ fn a_beginning_that_fails_leaves_what_contradicts_a_disk_and_nothing_that_proves
 }
 
 #[test]
-fn a_witness_that_is_not_whole_is_none() {
+fn a_boot_record_that_is_not_whole_is_none() {
     let run = Run::left_with(&files(&[("a", 4), ("b", 9)]));
     let whole = run.content();
     assert!(format::from_bytes(&whole, &OWNER).is_some());
@@ -283,7 +283,8 @@ fn a_node_alone_is_contradicted_only_by_a_file_that_is_older_or_gone() {
 }
 
 #[test]
-fn how_often_a_file_was_written_is_known_by_the_witnesses_of_all_owners_and_places_of_this_boot() {
+fn how_often_a_file_was_written_is_known_by_the_boot_records_of_all_owners_and_places_of_this_boot()
+{
     let places = [(); 2].map(|()| tempfile::tempdir_in("/dev/shm").unwrap());
     let present = BootId::present().unwrap();
     for (place, owner, boot, written) in [
@@ -329,7 +330,7 @@ fn members_of_one_cluster_share_a_key_and_nobody_else_does() {
 }
 
 #[test]
-fn a_witness_that_is_removed_is_made_anew_with_its_lock() {
+fn a_boot_record_that_is_removed_is_made_anew_with_its_lock() {
     let run = Run::new();
     let boot_record = run.open();
     boot_record.lock_file("a", Sharing::Nobody).unwrap();
@@ -351,7 +352,7 @@ fn a_witness_that_is_removed_is_made_anew_with_its_lock() {
 }
 
 #[test]
-fn a_witness_has_room_for_every_file() {
+fn a_boot_record_has_room_for_every_file() {
     let disk: Files = (1..=600).map(|number| (number.to_string(), number)).collect();
     let run = Run::left_with(&disk);
     assert_eq!(run.open().proves(&TAG, &disk), Ok(()));
@@ -365,7 +366,7 @@ fn what_is_not_in_memory_is_refused() {
 }
 
 #[test]
-fn the_witness_and_its_directory_are_made_for_their_owner_alone() {
+fn the_boot_record_and_its_directory_are_made_for_their_owner_alone() {
     let run = Run::new();
     let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o7777;
     let dir = run.0.path().join("cosigner");
@@ -391,7 +392,7 @@ fn the_witness_and_its_directory_are_made_for_their_owner_alone() {
 }
 
 #[test]
-fn a_link_or_anything_else_in_the_place_of_the_witness_is_refused() {
+fn a_link_or_anything_else_in_the_place_of_the_boot_record_is_refused() {
     let run = Run::left_with(&files(&[("a", 4)]));
     let other = run.0.path().join("other");
     fs::hard_link(run.path(), &other).unwrap();

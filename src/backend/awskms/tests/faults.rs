@@ -165,7 +165,7 @@ fn vote_and_extension_come_together_or_not_at_all() {
         }
         after_first.answer(Answer::Error(400, "NotFoundException", ""));
     });
-    let signed = key.sign(Permit::Granted(case.granted));
+    let signed = key.sign(Permit::Approved(case.approved));
     watcher.join().unwrap();
     match signed {
         Err(fault) => assert_eq!(fault.word(), "not_found"),

@@ -13,7 +13,7 @@ fn signs_a_vote_and_its_extension() {
     assert_eq!(*key.public_key(), public_key(&kms));
     assert_eq!(key.message_limit(), Some(4096));
     let case = case(&key, Some(b"extension".to_vec()));
-    let signed = key.sign(Permit::Granted(case.granted)).unwrap();
+    let signed = key.sign(Permit::Approved(case.approved)).unwrap();
     assert!(holds(&key, &case.vote, signed.vote.as_ref()));
     assert!(holds(&key, &case.extension.unwrap(), signed.extension.as_ref()));
     assert_eq!(kms.calls(Call::Sign), 2);
@@ -41,7 +41,7 @@ fn vote_and_extension_are_signed_at_the_same_time() {
     kms.answer_to(Call::Sign, Answer::Slow(Duration::from_millis(250)));
     let case = case(&key, Some(b"extension".to_vec()));
     let begun = Instant::now();
-    key.sign(Permit::Granted(case.granted)).unwrap();
+    key.sign(Permit::Approved(case.approved)).unwrap();
     assert!(begun.elapsed() < Duration::from_millis(490), "took {:?}", begun.elapsed());
 }
 
@@ -173,17 +173,17 @@ fn more_than_4096_bytes_are_refused_without_asking() {
     let mut key = open(&kms);
     let around = |payload: usize| {
         let case = case(&key, Some(vec![1; payload]));
-        (case.extension.as_ref().unwrap().len(), case.granted)
+        (case.extension.as_ref().unwrap().len(), case.approved)
     };
     // Sign bytes are the extension and some fields around it.
     let (length, _) = around(4000);
     let fitting = 4000 + (4096 - length);
     let (exact, over) = (around(fitting), around(fitting + 1));
     assert_eq!((exact.0, over.0), (4096, 4097));
-    key.sign(Permit::Granted(exact.1)).unwrap();
+    key.sign(Permit::Approved(exact.1)).unwrap();
     let before = kms.calls(Call::Sign);
     assert_eq!(
-        key.sign(Permit::Granted(over.1)),
+        key.sign(Permit::Approved(over.1)),
         Err(KeyFault::TooLong { length: 4097, limit: 4096 })
     );
     assert_eq!(kms.calls(Call::Sign), before);
@@ -212,7 +212,7 @@ fn secp256k1_keys_sign_hashes_for_both_algorithms() {
             // Of a hash there is no limit: extensions are as large as they are.
             assert_eq!(key.message_limit(), None);
             let case = case(&key, Some(vec![7; 100_000]));
-            let signed = key.sign(Permit::Granted(case.granted)).unwrap();
+            let signed = key.sign(Permit::Approved(case.approved)).unwrap();
             assert!(holds(&key, &case.vote, signed.vote.as_ref()));
             assert!(holds(&key, &case.extension.unwrap(), signed.extension.as_ref()));
             assert_eq!(key.health(), Ok(()));

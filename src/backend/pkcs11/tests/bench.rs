@@ -13,7 +13,7 @@ use cryptoki::object::{Attribute, ObjectClass};
 use cryptoki::session::UserType;
 use ed25519_dalek::SigningKey;
 
-use crate::backend::tests_support::{grant, raw};
+use crate::backend::tests_support::{approval, raw};
 use crate::backend::{
     Backends, KeyFault, Permit, Pin, Pkcs11Source, Signatures, Source, Token, WholeKey,
 };
@@ -72,8 +72,8 @@ pub(super) fn signs(key: &mut dyn WholeKey) {
 /// A signature over a vote and its extension, both verified.
 pub(super) fn sign(key: &mut dyn WholeKey) -> Result<Signatures, KeyFault> {
     let public_key = key.public_key().clone();
-    let (granted, vote, extension) = grant(&public_key, 5, Some(b"ext"));
-    let signatures = key.sign(Permit::Granted(granted))?;
+    let (approved, vote, extension) = approval(&public_key, 5, Some(b"ext"));
+    let signatures = key.sign(Permit::Approved(approved))?;
     let verifier = Verifier::new(&public_key).unwrap();
     let made = [signatures.vote.clone(), signatures.extension.clone()];
     for (bytes, signature) in [vote, extension.unwrap()].iter().zip(made) {

@@ -60,7 +60,7 @@ fn a_list_in_many_pieces_is_refused_like_one() {
 }
 
 #[test]
-fn an_answer_about_a_fence_has_bounded_entries_and_bytes() {
+fn an_answer_about_a_recovery_has_bounded_entries_and_bytes() {
     let entries = 2 + MAX_KNOWN_WATERMARKS + MAX_SIGNERS;
     assert_eq!(check(&within(&GIVEN, &[0x12, 0].repeat(entries))), Ok(()));
     assert_too_many(&within(&GIVEN, &[0x12, 0].repeat(entries + 1)), RECOVERY_ANSWER);
@@ -82,7 +82,7 @@ fn the_longest_messages_of_honest_members_pass() {
         deadline_ms: u32::MAX,
         deputy: true,
     };
-    let raw = RawShareRequest { sets, ..raw_order(celestia(MAX_RAW_BYTES, MAX_RAW_BYTES)) };
+    let raw = RawShareRequest { sets, ..raw_share_request(celestia(MAX_RAW_BYTES, MAX_RAW_BYTES)) };
     for message in
         [Message::ShareRequest(order), Message::Forward(forward), Message::RawShareRequest(raw)]
     {

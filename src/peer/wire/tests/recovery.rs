@@ -116,53 +116,53 @@ fn longest_watermark() -> KnownWatermark {
 }
 
 /// What member 1 asks, changed on its way.
-fn bad_ask(change: impl FnOnce(&mut pb::Life)) -> WireError {
-    let Some(Body::AskFence(mut ask)) =
+fn bad_ask(change: impl FnOnce(&mut pb::SignedIncarnation)) -> WireError {
+    let Some(Body::RecoveryRequest(mut ask)) =
         encode(Message::AskRecovery(signed_incarnation(1, 7))).unwrap().0.body
     else {
         panic!("the question for a fence");
     };
-    change(ask.life.as_mut().unwrap());
-    bad(Body::AskFence(ask))
+    change(ask.signed.as_mut().unwrap());
+    bad(Body::RecoveryRequest(ask))
 }
 
 /// A given answer with every kind of watermark, changed on its way.
 fn answered(change: impl FnOnce(&mut pb::Given)) -> Result<RecoveryBody, WireError> {
     let body = given(every_watermark(), vec![]);
     let answer = Message::RecoveryAnswer(RecoveryAnswer { asked: incarnation(4), body });
-    let Some(Body::FenceAnswer(mut answer)) = encode(answer).unwrap().0.body else {
+    let Some(Body::RecoveryAnswer(mut answer)) = encode(answer).unwrap().0.body else {
         panic!("an answer to a state recovery");
     };
-    let Some(pb::fence_answer::Body::Given(given)) = answer.body.as_mut() else {
+    let Some(pb::recovery_answer::Body::Given(given)) = answer.body.as_mut() else {
         panic!("what was given");
     };
     change(given);
-    match decode(Envelope { body: Some(Body::FenceAnswer(answer)) })? {
+    match decode(Envelope { body: Some(Body::RecoveryAnswer(answer)) })? {
         Message::RecoveryAnswer(answer) => Ok(answer.body),
         other => panic!("an answer to a state recovery, not {other:?}"),
     }
 }
 
-fn reported(incarnations: Vec<pb::Life>) -> Vec<SignedIncarnation> {
-    match answered(|given| given.lives = incarnations) {
+fn reported(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIncarnation> {
+    match answered(|given| given.incarnations = incarnations) {
         Ok(RecoveryBody::Given { incarnations, .. }) => incarnations,
         other => panic!("what was given, not {other:?}"),
     }
 }
 
-fn on_the_wire(member: u64, number: u64) -> pb::Life {
+fn on_the_wire(member: u64, number: u64) -> pb::SignedIncarnation {
     super::super::recovery::encode_signed_incarnation(&signed_incarnation(member, number)).unwrap()
 }
 
 #[test]
-fn a_question_for_a_fence_is_nonsense_unless_its_sender_has_signed_it() {
+fn a_question_for_a_recovery_is_nonsense_unless_its_sender_has_signed_it() {
     let forged = WireError::SignedIncarnation(SignedIncarnationError::NotSigned { member: id(1) });
-    let higher = |signed_incarnation: &mut pb::Life| {
+    let higher = |signed_incarnation: &mut pb::SignedIncarnation| {
         signed_incarnation.incarnation.as_mut().unwrap().number += 1
     };
     assert_eq!(bad_ask(higher), forged);
     assert_eq!(bad_ask(|signed_incarnation| signed_incarnation.signature.clear()), forged);
-    let other = |signed_incarnation: &mut pb::Life| {
+    let other = |signed_incarnation: &mut pb::SignedIncarnation| {
         signed_incarnation.certificate = on_the_wire(2, 7).certificate
     };
     assert!(matches!(
@@ -208,7 +208,10 @@ fn an_incarnation_of_no_member_or_beyond_its_limits_is_nonsense() {
         bad_ask(|signed_incarnation| signed_incarnation.incarnation = None),
         WireError::Missing("incarnation")
     );
-    assert_eq!(bad(Body::AskFence(pb::AskFence { life: None })), WireError::Missing("life"));
+    assert_eq!(
+        bad(Body::RecoveryRequest(pb::RecoveryRequest { signed: None })),
+        WireError::Missing("incarnation")
+    );
     let (limit, found) = (MAX_CERTIFICATE_BYTES, MAX_CERTIFICATE_BYTES + 1);
     let long = bad_ask(|signed_incarnation| signed_incarnation.certificate.resize(found, 0));
     assert_eq!(long, WireError::TooMany { field: "certificate", limit, found });
@@ -232,8 +235,8 @@ fn a_refusal_and_a_superseding_incarnation_count_only_signed() {
     let expected =
         WireError::SignedIncarnation(SignedIncarnationError::NotSigned { member: id(3) });
     assert_eq!(bad(Body::Superseded(forged.clone())), expected);
-    let (asked, body) = (None, Some(pb::fence_answer::Body::Refused(forged)));
-    assert_eq!(bad(Body::FenceAnswer(pb::FenceAnswer { asked, body })), expected);
+    let (asked, body) = (None, Some(pb::recovery_answer::Body::Refused(forged)));
+    assert_eq!(bad(Body::RecoveryAnswer(pb::RecoveryAnswer { asked, body })), expected);
 }
 
 #[test]
@@ -245,7 +248,7 @@ fn reported_incarnations_that_are_not_signed_are_left_out_and_the_answer_still_c
     // Signed, but by somebody who is not that member.
     let usurped = SignedIncarnation::begin(&IDENTITIES[15], id(5), incarnation(9)).unwrap();
     let usurped = super::super::recovery::encode_signed_incarnation(&usurped).unwrap();
-    let long = pb::Life { certificate: vec![0; 2000], ..on_the_wire(6, 9) };
+    let long = pb::SignedIncarnation { certificate: vec![0; 2000], ..on_the_wire(6, 9) };
     let good = on_the_wire(7, 9);
     assert_eq!(reported(vec![forged, stranger, usurped, long, good]), [signed_incarnation(7, 9)]);
 }
@@ -259,7 +262,7 @@ fn of_two_reported_incarnations_of_a_member_the_higher_counts() {
 }
 
 #[test]
-fn refuses_answers_about_fences_that_no_member_sends() {
+fn refuses_answers_about_recoveries_that_no_member_sends() {
     let bad_watermark = |change: fn(&mut pb::KnownWatermark)| {
         answered(|given| change(&mut given.watermarks[0])).unwrap_err()
     };
@@ -280,14 +283,15 @@ fn refuses_answers_about_fences_that_no_member_sends() {
     let many = answered(|given| given.watermarks.resize(found, given.watermarks[0].clone()));
     let too_many = WireError::TooMany { field: "known watermarks", limit, found };
     assert_eq!(many, Err(too_many.clone()));
-    let incarnations = answered(|given| given.lives = vec![pb::Life::default(); 16]);
-    assert_eq!(incarnations, Err(WireError::TooMany { field: "lives", limit: 15, found: 16 }));
+    let incarnations =
+        answered(|given| given.incarnations = vec![pb::SignedIncarnation::default(); 16]);
+    assert_eq!(incarnations, Err(WireError::TooMany { field: "incarnations", limit: 15, found: 16 }));
     let without = answered(|given| given.incarnation = None);
     assert_eq!(without, Err(WireError::Missing("incarnation")));
 
-    let answer = |asked, body| bad(Body::FenceAnswer(pb::FenceAnswer { asked, body }));
+    let answer = |asked, body| bad(Body::RecoveryAnswer(pb::RecoveryAnswer { asked, body }));
     assert_eq!(answer(None, None), WireError::Missing("body of an answer"));
-    let refused = Some(pb::fence_answer::Body::Refused(on_the_wire(2, 1)));
+    let refused = Some(pb::recovery_answer::Body::Refused(on_the_wire(2, 1)));
     assert_eq!(answer(None, refused), WireError::Missing("incarnation"));
 
     let asked = incarnation(1);
@@ -296,11 +300,11 @@ fn refuses_answers_about_fences_that_no_member_sends() {
     let many = given(vec![longest_watermark(); found], vec![]);
     assert_eq!(unsendable(many), too_many, "nor is it sent");
     let many = given(vec![], vec![signed_incarnation(1, 1); 16]);
-    assert!(matches!(unsendable(many), WireError::TooMany { field: "lives", .. }));
+    assert!(matches!(unsendable(many), WireError::TooMany { field: "incarnations", .. }));
 }
 
 #[test]
 fn refuses_a_present_without_an_incarnation() {
-    let standing = pb::Standing { incarnation: None, proven: true, birth: 1, lives: vec![] };
+    let standing = pb::Standing { incarnation: None, proven: true, birth: 1, incarnations: vec![] };
     assert_eq!(bad(Body::Standing(standing)), WireError::Missing("incarnation"));
 }

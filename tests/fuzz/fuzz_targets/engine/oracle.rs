@@ -71,7 +71,7 @@ impl Oracle {
             }
             Message::Answer(answer) => match &answer.body {
                 AnswerBody::Shares(shares) => shares.len(),
-                AnswerBody::Grant(_) => panic!("a grant where the key is split"),
+                AnswerBody::Approval(_) => panic!("an approval where the key is split"),
                 _ => 0,
             },
             Message::RawAnswer(answer) => match &answer.body {

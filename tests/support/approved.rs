@@ -1,4 +1,4 @@
-//! A grant of a node alone: made as the node makes it, with a watermark on disk.
+//! An approval of a node alone: made as the node makes it, with a watermark on disk.
 //!
 //! Included by the library's own tests, too.
 
@@ -9,17 +9,17 @@ use std::collections::BTreeMap;
 use std::iter::once;
 use std::path::Path;
 
-use cosigner::backend::{GrantSet, Granted, Granting, content_hash};
+use cosigner::backend::{ApprovalSet, Approved, Approving, content_hash};
 use cosigner::privval::{BlockId, Dialect, Extension, Fields, Vote, VoteKind, sign_bytes};
-use cosigner::protocol::{Grant, SessionId};
+use cosigner::protocol::{Approval, SessionId};
 use cosigner::types::{
     ChainId, Height, Incarnation, MemberId, PublicKey, Round, Timestamp, UnixMillis,
 };
 use cosigner::watermark::{Record, WatermarkFile};
 
-/// What was granted, and the bytes that are to be signed.
+/// What was approved, and the bytes that are to be signed.
 pub struct Case {
-    pub granted: Granted,
+    pub approved: Approved,
     pub vote: Vec<u8>,
     pub extension: Option<Vec<u8>>,
 }
@@ -48,7 +48,7 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
     let incarnation = Incarnation { number: 1, id: [1; 16] };
     let session = SessionId([7; 16]);
     let content = content_hash(&key.id(), &vote, extension.as_ref());
-    let mut set = GrantSet::new(Granting {
+    let mut set = ApprovalSet::new(Approving {
         session,
         coordinator: me,
         asked: BTreeMap::from_iter(once((me, incarnation))),
@@ -61,6 +61,6 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
         wants_vote: true,
     })
     .unwrap();
-    set.add_own(session, &Grant { coordinator: me, content, incarnation }, &receipt).unwrap();
-    Case { granted: set.complete().unwrap(), vote, extension: extension_bytes }
+    set.add_own(session, &Approval { coordinator: me, content, incarnation }, &receipt).unwrap();
+    Case { approved: set.complete().unwrap(), vote, extension: extension_bytes }
 }

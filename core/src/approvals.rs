@@ -1,0 +1,251 @@
+//! Counts approvals, and creates the receipt for a complete set.
+//!
+//! With an approval a member states that its double-sign rule permits these bytes, and that its
+//! watermark for them is on disk. A whole key is used only with ⌊n/2⌋+1 approvals of one session,
+//! including the own one (I7). Any two such sets have a member in common, and no member approves two
+//! contents at one height, round and step (I1). So a whole key never signs two.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use sha2::{Digest as _, Sha256};
+
+use crate::privval::{Dialect, Extension, Fields, RawAllowed, RawRefused, sign_bytes};
+use crate::protocol::{Approval, SessionId};
+use crate::types::{ChainId, Incarnation, KeyId, MemberId};
+use crate::watermark::Watermarked;
+
+/// Hashed before the content, so that the hash in an approval is never equal to a hash for another
+/// purpose.
+const DOMAIN: &[u8] = b"cosigner grant v2";
+
+/// The request that members are asked to approve: the key and what to sign with it.
+#[derive(Clone, Debug)]
+pub struct Approving {
+    /// The id of the session. Each set of approvals has its own.
+    pub session: SessionId,
+    /// The member that collects the approvals: this one.
+    pub coordinator: MemberId,
+    /// Each member that was asked, with its incarnation.
+    pub asked: BTreeMap<MemberId, Incarnation>,
+    /// The number of approvals needed: ⌊n/2⌋+1.
+    pub needed: usize,
+    /// The chain.
+    pub chain: ChainId,
+    /// The privval dialect, which also determines the raw bytes that this member may sign.
+    pub dialect: Dialect,
+    /// The key.
+    pub key: KeyId,
+    /// The vote or proposal to sign.
+    pub fields: Fields,
+    /// The vote extension of a precommit.
+    pub extension: Option<Extension>,
+    /// Whether to sign the vote itself, or only its extension.
+    pub wants_vote: bool,
+}
+
+/// Counts the approvals of one session.
+#[derive(Debug)]
+pub struct ApprovalSet {
+    approving: Approving,
+    content: [u8; 32],
+    vote: Vec<u8>,
+    non_rp: Option<RawAllowed>,
+    approved: BTreeSet<MemberId>,
+}
+
+/// The receipt that a quorum, including this member, has approved exactly these bytes in one session
+/// (I7). Only a complete [`ApprovalSet`] creates it, and using the key consumes it.
+///
+/// ```
+/// # use cosigner_core::approvals::{ApprovalSet, Approved};
+/// fn receipt(set: ApprovalSet) -> Approved { set.complete().unwrap() }
+/// ```
+/// ```compile_fail
+/// # use cosigner_core::approvals::{ApprovalSet, Approved};
+/// fn receipt(set: ApprovalSet) -> Approved { Approved { vote: None, extension: None, non_rp: None } }
+/// ```
+#[derive(Debug)]
+pub struct Approved {
+    vote: Option<Vec<u8>>,
+    extension: Option<Vec<u8>>,
+    non_rp: Option<RawAllowed>,
+}
+
+/// Why an approval does not count.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ApprovalFault {
+    /// It belongs to another session. Approvals of different sessions are never added up.
+    #[error("an approval of another session")]
+    OtherSession,
+    /// It was given to another coordinator.
+    #[error("an approval for coordinator {found}, this is {expected}")]
+    OtherCoordinator {
+        /// This member.
+        expected: MemberId,
+        /// The coordinator in the approval.
+        found: MemberId,
+    },
+    /// It is for other bytes.
+    #[error("an approval of other bytes")]
+    OtherContent,
+    /// The member was not asked.
+    #[error("an approval of member {0}, which was not asked")]
+    NotAsked(MemberId),
+    /// It comes from another incarnation of the member than the one that was asked.
+    #[error("an approval of incarnation {found}, asked was {expected}")]
+    OtherIncarnation {
+        /// The incarnation that was asked.
+        expected: Incarnation,
+        /// The incarnation in the approval.
+        found: Incarnation,
+    },
+    /// The own approval has no receipt of a durable write that covers it (I3).
+    #[error("the own watermark does not cover these bytes yet")]
+    NotWatermarked,
+}
+
+/// Returns a hash of everything that an approval permits: the key, the sign bytes of the vote, and the
+/// extension.
+///
+/// The extension is included by its digest. Its sign bytes follow from that and from the chain,
+/// height and round in the vote's sign bytes.
+pub fn content_hash(key: &KeyId, vote: &[u8], extension: Option<&Extension>) -> [u8; 32] {
+    let hash = Sha256::new()
+        .chain_update(DOMAIN)
+        .chain_update(key.as_bytes())
+        .chain_update((vote.len() as u64).to_be_bytes())
+        .chain_update(vote)
+        .chain_update([u8::from(extension.is_some())]);
+    match extension {
+        Some(extension) => hash.chain_update(extension.digest()).finalize().into(),
+        None => hash.finalize().into(),
+    }
+}
+
+impl ApprovalSet {
+    /// Creates a set without approvals. Builds the sign bytes from the fields.
+    /// Fails if an extension without replay protection is forbidden, by this member's settings or because of its bytes.
+    pub fn new(approving: Approving) -> Result<Self, RawRefused> {
+        let Approving { chain, key, fields, extension, dialect, .. } = &approving;
+        let raw = extension.as_ref().and_then(Extension::non_rp);
+        let non_rp = raw.map(|raw| RawAllowed::non_rp_extension(dialect, raw)).transpose()?;
+        let vote = sign_bytes(chain, fields);
+        let content = content_hash(key, &vote, extension.as_ref());
+        Ok(Self { approving, content, vote, non_rp, approved: BTreeSet::new() })
+    }
+
+    /// Adds the approval of another member. `member` is the one at the other end of the link.
+    /// Fails with [`ApprovalFault`]; it does not count then.
+    pub fn add(
+        &mut self,
+        member: MemberId,
+        session: SessionId,
+        approval: &Approval,
+    ) -> Result<(), ApprovalFault> {
+        let expected = self.approving.coordinator;
+        if member == expected {
+            return Err(ApprovalFault::NotWatermarked);
+        }
+        self.check(member, session, approval)?;
+        self.approved.insert(member);
+        Ok(())
+    }
+
+    /// Adds this member's own approval, with the receipt that its watermark is on disk (I3).
+    /// Fails with [`ApprovalFault`]; it does not count then.
+    pub fn add_own(
+        &mut self,
+        session: SessionId,
+        approval: &Approval,
+        receipt: &Watermarked,
+    ) -> Result<(), ApprovalFault> {
+        let Approving { coordinator, chain, key, fields, .. } = &self.approving;
+        let me = *coordinator;
+        if !receipt.covers(chain, key, fields.hrs()) {
+            return Err(ApprovalFault::NotWatermarked);
+        }
+        self.check(me, session, approval)?;
+        self.approved.insert(me);
+        Ok(())
+    }
+
+    fn check(
+        &self,
+        member: MemberId,
+        session: SessionId,
+        approval: &Approval,
+    ) -> Result<(), ApprovalFault> {
+        let Approving { coordinator, asked, .. } = &self.approving;
+        if session != self.approving.session {
+            return Err(ApprovalFault::OtherSession);
+        }
+        if approval.coordinator != *coordinator {
+            let (expected, found) = (*coordinator, approval.coordinator);
+            return Err(ApprovalFault::OtherCoordinator { expected, found });
+        }
+        if approval.content != self.content {
+            return Err(ApprovalFault::OtherContent);
+        }
+        let expected = *asked.get(&member).ok_or(ApprovalFault::NotAsked(member))?;
+        if approval.incarnation != expected {
+            let found = approval.incarnation;
+            return Err(ApprovalFault::OtherIncarnation { expected, found });
+        }
+        Ok(())
+    }
+
+    /// The session.
+    pub const fn session(&self) -> SessionId {
+        self.approving.session
+    }
+
+    /// The member that collects the approvals.
+    pub const fn coordinator(&self) -> MemberId {
+        self.approving.coordinator
+    }
+
+    /// The members that have approved.
+    pub const fn approved(&self) -> &BTreeSet<MemberId> {
+        &self.approved
+    }
+
+    /// Returns the receipt if ⌊n/2⌋+1 members have approved, including this one (I7).
+    /// Returns the unchanged set while approvals are missing.
+    pub fn complete(self) -> Result<Approved, Box<Self>> {
+        let own = self.approved.contains(&self.approving.coordinator);
+        if !own || self.approved.len() < self.approving.needed {
+            return Err(Box::new(self));
+        }
+        let Approving { chain, fields, extension, wants_vote, .. } = &self.approving;
+        let vote = wants_vote.then_some(self.vote);
+        let extension =
+            extension.as_ref().map(|extension| extension.sign_bytes(chain, fields.hrs()));
+        Ok(Approved { vote, extension, non_rp: self.non_rp })
+    }
+}
+
+impl Approved {
+    /// The sign bytes of the vote or proposal, if it is to be signed.
+    pub fn vote(&self) -> Option<&[u8]> {
+        self.vote.as_deref()
+    }
+
+    /// The extension's sign bytes, if there is one.
+    pub fn extension(&self) -> Option<&[u8]> {
+        self.extension.as_deref()
+    }
+
+    /// The extension's bytes without replay protection, if they are to be signed.
+    pub fn non_rp(&self) -> Option<&[u8]> {
+        self.non_rp.as_ref().map(RawAllowed::as_bytes)
+    }
+
+    /// The length of the longest message, in bytes.
+    pub fn longest(&self) -> usize {
+        let all = self.vote().into_iter().chain(self.extension()).chain(self.non_rp());
+        all.map(<[u8]>::len).max().unwrap_or(0)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -460,7 +460,8 @@ fn the_core_stays_small_and_its_front_page_names_each_of_its_guards_with_the_fil
         .map(|file| core[file.as_str()])
         .sum();
     assert!(to_read <= MOST_LINES.1, "{to_read} lines are to be read first");
-    let rows: Vec<_> = front.lines().filter_map(row).collect();
+    let (_, tables) = front.split_once("\n## Read first").unwrap();
+    let rows: Vec<_> = tables.lines().filter_map(row).collect();
     let guards = crate::guards::guards();
     for guard in &guards {
         let Some(file) = guard.file.strip_prefix("core/src/") else { continue };

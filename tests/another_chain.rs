@@ -535,6 +535,23 @@ fn an_exported_share_goes_to_another_machine_of_its_member_without_its_watermark
     assert_added(&ceremony, SECOND);
 }
 
+#[test]
+fn a_share_that_takes_a_chain_back_from_another_signer_says_so() {
+    let ceremony = split();
+    ceremony.write("passphrase", "correct horse");
+    let settings = read(&ceremony, 1, "cosigner.toml");
+    run(&join(&ceremony, SECOND)).done();
+    let (home, out) = (ceremony.home(1).display().to_string(), ceremony.path("one.share"));
+    let args = ["share", "export", "--home", &home, "--chain-id", SECOND, "--out", &out];
+    cosigner(&[args.as_slice(), &["--passphrase-file", &ceremony.path("passphrase")]].concat())
+        .done();
+    ceremony.state(1, &["export", "--chain-id", SECOND, "--disk-is-never-restored"]).done();
+    fs::write(ceremony.home(1).join("cosigner.toml"), settings).unwrap();
+    let imported = import(&ceremony, 1, &out, &["--state-height", "90000000"]);
+    assert!(imported.stderr.contains("is taken back now"), "{}", imported.stderr);
+    imported.done();
+}
+
 fn copy(from: &Path, to: &Path) {
     let copied = std::process::Command::new("cp").arg("-a").args([from, to]).status().unwrap();
     assert!(copied.success());

@@ -230,6 +230,9 @@ fn if_member<'t>(taken: &TakenState, text: &'t str) -> &'t str {
 }
 
 /// What is said of a chain that another signer may have signed for since.
+pub(super) const TAKEN_BACK: &str = "WARNING: the chain was handed over to another signer, and is taken back now. If that signer still runs, \
+     do not start this cosigner with the chain: take it out of cosigner.toml.";
+
 const HANDED_OVER: &str = "handed over to another signer: nothing is signed before `cosigner state raise` or `cosigner state import` \
      says what was signed since";
 

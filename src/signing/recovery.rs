@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use tracing::{error, info, warn};
 
 use cosigner_core::recovery::{
-    Adopted, NotAdopted, Progress, Recovery, UnservedChains, UnservedKey, known_signers,
+    Adopted, NotAdopted, PassedOver, Progress, Recovery, UnservedChains, UnservedKey, known_signers,
 };
 use cosigner_core::state_current::{Adoption, MustAsk, Start, StateCurrent};
 
@@ -140,10 +140,14 @@ impl StateRecovery {
 
     /// Why this process signs nothing for a chain that is not in its settings.
     pub(crate) fn why_unserved(&self, chain: &ChainId, me: MemberId) -> String {
-        match self.unserved.shares_of(me).any(|unserved| unserved == chain) {
-            true => "it has a share and does not serve this chain yet: restart it, and if that does not help, copy the [[chain]] \
-                     of another cosigner.toml to its own",
-            false => "it has no share: run `cosigner reshare` on another cosigner, then restart it",
+        if self.unserved.shares_of(me).any(|unserved| unserved == chain) {
+            "it has a share and does not serve this chain yet: restart it, and if that does not help, copy the [[chain]] \
+             of another cosigner.toml to its own"
+        } else if self.unserved.has_key(chain) {
+            "it has no share: run `cosigner reshare` on another cosigner, then restart it"
+        } else {
+            "its member list lacks this chain: stop it, and run `cosigner share import` with the file that was made for it. If \
+             there is none, make it anew in an empty home, with `cosigner member replace`"
         }
         .to_owned()
     }
@@ -308,7 +312,10 @@ impl StateRecovery {
     pub(crate) fn ask_again(&mut self, cx: &mut Context, anew: Option<MemberId>) {
         let Phase::Asking(answers) = &self.phase else { return };
         let counted = answers.counted();
-        let is_asked = |peer: &MemberId| !counted.contains(peer) || anew == Some(*peer);
+        // What the others told of a replaced machine reads differently once its certificate is accepted here.
+        let is_replaced = |why| matches!(why, &PassedOver::Replaced { .. });
+        let asks_all = answers.passed_over().values().any(is_replaced);
+        let is_asked = |peer: &MemberId| asks_all || !counted.contains(peer) || anew == Some(*peer);
         let missing: Vec<MemberId> = cx.peers.keys().copied().filter(is_asked).collect();
         for peer in missing {
             cx.send(peer, Message::AskRecovery(self.signed_incarnation.clone()));

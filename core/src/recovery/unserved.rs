@@ -67,6 +67,11 @@ impl UnservedChains {
         self.keys.values().filter(has_share).map(|key| &key.chain)
     }
 
+    /// Whether the member list has a key for the chain.
+    pub fn has_key(&self, chain: &ChainId) -> bool {
+        self.keys.keys().any(|(listed, _)| listed == chain)
+    }
+
     /// The record of a chain and key.
     pub fn record(&self, chain: &ChainId, key: &KeyId) -> Option<&Record> {
         self.records.get(&(chain.clone(), *key))

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::lists::{check_free, takes_over};
-use crate::cli::Failure;
+use crate::cli::state::TAKEN_BACK;
+use crate::cli::{Failure, note};
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
 use crate::frost::SigningShare;
 use crate::home::{Home, LoadError, TakenState, open_keys, take_state};
@@ -280,7 +281,11 @@ impl Change<'_> {
             Some((Watermark::Raise, record)) => {
                 taken.before_writing()?;
                 let (mut file, ..) = WatermarkFile::open(&dir, chain, key)?;
+                let was_away = file.record().elsewhere().is_some();
                 file.write(record)?;
+                if was_away && file.record().elsewhere().is_none() {
+                    note(format_args!("{}: {TAKEN_BACK}", home.root().display()));
+                }
             }
             None => {}
         }

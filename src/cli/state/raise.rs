@@ -10,7 +10,8 @@ use crate::watermark::{
 };
 
 use super::{
-    ASKS_NEXT, SET_CEILING_AGAIN, before_writing, confirm, height, key_of, now, refused, words,
+    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, confirm, height, key_of, now,
+    refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
@@ -77,9 +78,6 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         before.words
     ))
 }
-
-const TAKEN_BACK: &str = "WARNING: the chain was handed over to another signer, and is taken back now. If that signer still runs, do not start \
-     this cosigner with the chain: take it out of cosigner.toml.";
 
 const STAYS_HANDED_OVER: &str = "The watermark is raised, but the chain was handed over to another signer, and stays so. To take it \
      back, stop that signer for good, and run this again, with a height that the chain has not reached by then.";

@@ -7,9 +7,9 @@ use std::time::Duration;
 use super::cluster::{Cluster, chain, id, prevote};
 use super::process::clone_of;
 use crate::privval::{Dialect, RawBytes, RawMessage, Version};
-use crate::protocol::{AnswerBody, Failure, Message, SignedIncarnation};
+use crate::protocol::{AnswerBody, Failure, Message, RecoveryBody, SignedIncarnation};
 use crate::signing::RawVerdict;
-use crate::types::{Incarnation, MemberId};
+use crate::types::{CertificatePin, Incarnation, MemberId};
 
 /// With shares and with approvals, in both sizes.
 fn all_kinds() -> [Cluster; 4] {
@@ -99,6 +99,27 @@ fn after_a_reboot_one_round_trip_proves_it_where_all_others_are_up() {
         assert!(!cluster.signs(b, prevote(5, 2, 6)));
         assert!(cluster.signs(b, prevote(6, 2, 6)));
     }
+}
+
+#[test]
+fn a_replaced_machine_counts_as_soon_as_its_certificate_is_accepted() {
+    let mut cluster = Cluster::new(2, 3);
+    // As the answer of member 2 reads while member 1 does not know the certificate of member 3.
+    cluster.tamper = Some(|message, from, _| {
+        if let Message::RecoveryAnswer(answer) = message
+            && let RecoveryBody::Given { replaced, .. } = &mut answer.body
+            && from == id(2)
+        {
+            replaced.insert(id(3), CertificatePin([9; 32]));
+        }
+    });
+    cluster.reboot(id(1));
+    cluster.join(id(1), &[id(2), id(3)]);
+    cluster.pass(Duration::from_secs(5));
+    assert!(!cluster.is_state_current(id(1)));
+    cluster.tamper = None;
+    cluster.pass(Duration::from_secs(5));
+    assert!(cluster.is_state_current(id(1)), "without a restart");
 }
 
 #[test]

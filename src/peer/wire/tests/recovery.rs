@@ -285,7 +285,10 @@ fn refuses_answers_about_recoveries_that_no_member_sends() {
     assert_eq!(many, Err(too_many.clone()));
     let incarnations =
         answered(|given| given.incarnations = vec![pb::SignedIncarnation::default(); 16]);
-    assert_eq!(incarnations, Err(WireError::TooMany { field: "incarnations", limit: 15, found: 16 }));
+    assert_eq!(
+        incarnations,
+        Err(WireError::TooMany { field: "incarnations", limit: 15, found: 16 })
+    );
     let without = answered(|given| given.incarnation = None);
     assert_eq!(without, Err(WireError::Missing("incarnation")));
 

@@ -1,6 +1,7 @@
 //! One chain's key as this member holds it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Deref;
 
 use crate::frost::{
     FrostError, NonceCommitment, RawShare, SigningPackage, SigningShare, VerifyingKey,
@@ -14,6 +15,24 @@ use crate::types::{
 
 /// The key of a chain: its public part, and this member's share if the key is split.
 pub struct ChainKey {
+    public: PublicPart,
+    /// Most bytes that the backend of a whole key signs. `None` without a limit.
+    message_limit: Option<usize>,
+    /// The shares. `None` if the key is whole: its private part is never in this module.
+    split: Option<Split>,
+}
+
+/// It can be read, and not changed: receipts are judged by it.
+impl Deref for ChainKey {
+    type Target = PublicPart;
+
+    fn deref(&self) -> &PublicPart {
+        &self.public
+    }
+}
+
+/// What all members know of a [`ChainKey`].
+pub struct PublicPart {
     /// The chain it signs for.
     pub chain: ChainId,
     /// The id that identifies the key in records and messages.
@@ -32,10 +51,6 @@ pub struct ChainKey {
     pub members: BTreeSet<MemberId>,
     /// How the validators of this chain speak, and what the settings let them request.
     pub dialect: Dialect,
-    /// Most bytes that the backend of a whole key signs. `None` without a limit.
-    message_limit: Option<usize>,
-    /// The shares. `None` if the key is whole: its private part is never in this module.
-    split: Option<Split>,
 }
 
 /// The shares of a split key.
@@ -135,7 +150,7 @@ impl ChainKey {
         if own != Some(&share.verifying_share().to_bytes()) {
             return Err(ChainKeyError::ForeignShare { chain, me });
         }
-        Ok(Self {
+        let public = PublicPart {
             chain,
             id: listed.public_key.id(),
             public_key: listed.public_key.clone(),
@@ -145,9 +160,9 @@ impl ChainKey {
             generation: listed.generation,
             members: verifying_shares.keys().copied().collect(),
             dialect: Dialect::default(),
-            message_limit: None,
-            split: Some(Split { verifying_key, verifying_shares, share }),
-        })
+        };
+        let split = Some(Split { verifying_key, verifying_shares, share });
+        Ok(Self { public, message_limit: None, split })
     }
 
     /// A whole key. Its backend signs only with the receipt of a complete set of approvals.
@@ -160,7 +175,7 @@ impl ChainKey {
         }
         let verifier = Verifier::new(&public_key)
             .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
-        Ok(Self {
+        let public = PublicPart {
             chain,
             id: public_key.id(),
             public_key,
@@ -170,14 +185,14 @@ impl ChainKey {
             generation: 0,
             members,
             dialect: Dialect::default(),
-            message_limit,
-            split: None,
-        })
+        };
+        Ok(Self { public, message_limit, split: None })
     }
 
     /// Sets how the validators of this chain speak.
-    pub fn with_dialect(self, dialect: Dialect) -> Self {
-        Self { dialect, ..self }
+    pub fn with_dialect(mut self, dialect: Dialect) -> Self {
+        self.public.dialect = dialect;
+        self
     }
 
     /// The receipt for the raw bytes of an extension, if it has any and the settings of this member

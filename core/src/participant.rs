@@ -261,7 +261,7 @@ impl Participant {
         }
     }
 
-    /// Takes shares that were computed beside the engine (`task`). They wait for the watermark like all
+    /// Takes shares that were computed on another thread. They wait for the watermark like all
     /// others.
     pub fn computed(
         &mut self,
@@ -544,7 +544,7 @@ impl ChainState {
             return Some(pending.refuse(Failure::State));
         }
         let ready = match &self.receipt {
-            Some(receipt) => pending.release(&self.key, receipt),
+            Some(receipt) => pending.release(receipt),
             None => Err(Box::new(pending)),
         };
         ready.map_err(|pending| self.pending.push(*pending)).ok()

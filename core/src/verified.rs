@@ -42,7 +42,7 @@ impl Verified {
     }
 
     /// I5: the signature and timestamp for a request for `asked`. `None` if anything but the
-    /// timestamp differs from what was signed.
+    /// timestamp differs from what was signed. The validator gets what was signed, so this is no second content.
     pub fn answers(&self, asked: &Fields) -> Option<(Signature, Timestamp)> {
         match self.fields.diff(asked) {
             FieldsDiff::Identical | FieldsDiff::TimestampOnly => {

@@ -99,7 +99,9 @@ impl Peers for OtherMembers {
             RaftCallError::Refused { reason, .. } => format!("refuses: {reason}"),
             other => other.to_string(),
         })?;
-        serde_json::from_slice(&reply).map_err(|_| "is starting or stopping".to_owned())
+        let why =
+            if reply.is_empty() { "is starting or stopping" } else { "gives a malformed answer" };
+        serde_json::from_slice(&reply).map_err(|_| why.to_owned())
     }
 }
 

@@ -66,7 +66,7 @@ struct Pending {
     extension: Option<Extension>,
     received: Instant,
     deadline: Instant,
-    /// No attempt begins after this.
+    /// No further attempt is planned after this.
     open_until: Instant,
     /// Set if the chain was given up on: the validator is answered at this time. A later signature
     /// only ends the failure.

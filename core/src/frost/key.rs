@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 use super::{FrostError, PointFault, PointKind};
 use crate::types::{Algorithm, PublicKey};
 
-/// A member's secret share of a key. Wiped when dropped; it can be neither copied nor printed.
+/// A member's secret share of a key. Wiped when dropped; it is neither `Clone` nor `Debug`.
 ///
 /// ```
 /// # let share = cosigner_core::frost::SigningShare::from_bytes(&[1; 32]).unwrap();

@@ -68,6 +68,7 @@ impl Participant {
         let fields = request.fields;
         let pending = PendingResponse {
             _state_current: state_current,
+            key: state.key.clone(),
             caller,
             session,
             fields,

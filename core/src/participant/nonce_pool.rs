@@ -1,7 +1,7 @@
 //! Nonces generated ahead of time.
 //!
-//! A nonce pool belongs to one live link and is dropped with it (I4). A restored or cloned machine
-//! has no link, hence no nonces. Nonces are looked up by the bytes of their commitment, so a
+//! A nonce pool belongs to one live link and is dropped with it (I4). It is never stored, so a
+//! restored disk has no nonces. Nonces are looked up by the bytes of their commitment, so a
 //! replayed or foreign commitment is simply unknown.
 
 use std::collections::HashMap;

@@ -1,5 +1,7 @@
 //! Pending responses, which must wait for a write, and ready responses, which may leave.
 
+use std::sync::Arc;
+
 use tracing::debug;
 
 use crate::frost::SigningPackage;
@@ -24,6 +26,8 @@ pub enum Caller {
 pub struct PendingResponse {
     /// I8: no response can be created without it.
     pub(super) _state_current: StateCurrent,
+    /// Only a receipt for this one releases it.
+    pub(super) key: Arc<ChainKey>,
     pub(super) caller: Caller,
     pub(super) session: SessionId,
     pub(super) fields: Fields,
@@ -77,11 +81,8 @@ impl PendingResponse {
 
     /// I3: releases the answer only with a receipt for this chain and key at or above these fields.
     /// Returns itself if the receipt covers less.
-    pub(super) fn release(
-        self,
-        key: &ChainKey,
-        receipt: &Watermarked,
-    ) -> Result<ReadyResponse, Box<Self>> {
+    pub(super) fn release(self, receipt: &Watermarked) -> Result<ReadyResponse, Box<Self>> {
+        let key = &self.key;
         if !receipt.covers(&key.chain, &key.id, self.hrs()) {
             return Err(Box::new(self));
         }

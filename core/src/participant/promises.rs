@@ -25,7 +25,7 @@ impl Participant {
         self.state_current = Some(state_current);
     }
 
-    /// Another process of this member has begun a later incarnation: this one gives nothing any more.
+    /// Another process of this member has begun a later incarnation: this one admits nothing any more.
     pub const fn stop_signing(&mut self) {
         self.state_current = None;
     }

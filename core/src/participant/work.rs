@@ -98,7 +98,7 @@ impl Work {
             spent.share(me, &key, message.ok_or(FrostError::NoSigners)?, &known)
         };
         let payload = Payload::Shares(spent.into_iter().map(share).collect::<Result<_, _>>()?);
-        Ok(PendingResponse { _state_current: state_current, caller, session, fields, payload })
+        Ok(PendingResponse { _state_current: state_current, key, caller, session, fields, payload })
     }
 }
 

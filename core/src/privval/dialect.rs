@@ -25,7 +25,7 @@ pub enum Version {
     V2,
 }
 
-/// Raw bytes signed with a consensus key. What could be a vote, a proposal or an extension is never.
+/// Raw bytes signed with a consensus key. What could be a vote, a proposal or an extension is never signed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RawBytes {
     /// None.

@@ -34,7 +34,7 @@ pub enum RawMessage {
 }
 
 /// Receipt: these bytes may be signed raw on their chain. They decode, however leniently, as nothing
-/// that consensus signs on any chain, so a signature over them is worth nothing as a vote (DESIGN §8).
+/// that consensus signs on any chain, so a signature over them is worth nothing as a vote.
 ///
 /// ```
 /// # use cosigner_core::privval::{Dialect, RawAllowed, RawMessage};
@@ -71,7 +71,7 @@ pub enum RawRefused {
         "these bytes begin as those of Celestia's SignRawBytes do, and were not asked for as such"
     )]
     CelestiaPrefix,
-    /// Celestia signs nothing without a name, and no nothing.
+    /// Celestia signs nothing without a name, and no empty bytes.
     #[error("{0} cannot be empty")]
     Empty(&'static str),
     /// Too much of it.

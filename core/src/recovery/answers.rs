@@ -1,7 +1,10 @@
 //! State recovery (I8): which answers a member needs before it may sign, if its disk may have gone
 //! back in time. This module is pure: it counts answers and returns the next step.
 //!
-//! An exhaustive search has determined the conditions. Each has a test that fails without it.
+//! In a 2-of-3 cluster, member 1 may have signed with 2 or with 3, and only that one knows it: both must answer. While holders
+//! change, or the answers name other holders than this disk does, all that can have signed must.
+//!
+//! An exhaustive search (`tests/model` in the repository) has determined the conditions. Each has a test that fails without it.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -144,12 +144,15 @@ impl Threshold {
         usize::from((2 * self.t - self.n).min(self.intersecting()))
     }
 
-    /// n − t + 1 for the lowest t that any key of so many members may have: as many as are in every signing set of
+    /// n − t + 1 for the lowest t that any key of so many members may have: enough to meet every signing set of
     /// every key, also of those that a disk has not heard of, or does not know any more.
     #[must_use]
     pub fn in_every_set(members: usize) -> usize {
         let members = u16::try_from(members).unwrap_or(u16::MAX);
         // Without members there is nobody to ask, and no number that would be enough.
+        if members == 0 {
+            return usize::MAX;
+        }
         usize::from(Self::majority(members).map_or(members, Self::intersecting))
     }
 }

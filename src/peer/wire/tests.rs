@@ -115,7 +115,7 @@ fn approval_request(members: u64) -> ApprovalRequest {
 }
 
 fn raw_share_request(message: RawMessage) -> RawShareRequest {
-    let ShareRequest { session, chain, key, setup, sets, .. } = order();
+    let ShareRequest { session, chain, key, setup, sets, .. } = without_extension_sets();
     RawShareRequest { session, chain, key, setup, message, sets }
 }
 

@@ -40,13 +40,11 @@ use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
-
 use clap::{ArgMatches, CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
 
 use crate::home::Home;
 use crate::ops::{VERSION, write_last};
-
 use failure::Failure;
 
 /// A remote signer for CometBFT validators. The key is split among several machines, or whole in a file, a

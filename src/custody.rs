@@ -24,10 +24,11 @@ mod member;
 mod secret;
 
 pub use adopt::{Adoption, PublicShard, Shard};
-pub use call::{Bytes, Call, CallReply, Generation, Holding, Proposal, SplitKey};
+pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use error::CustodyError;
 pub use holders::Wish;
 pub use member::{Local, Member, Peers, Vault};
+pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};
 
 #[cfg(test)]

@@ -14,6 +14,7 @@ mod block_check;
 mod boot_record_writer;
 mod certificate_keeper;
 mod chains;
+mod clock;
 mod compute;
 mod control_socket;
 mod deferred_work;
@@ -27,12 +28,14 @@ mod kept_history;
 mod key_threads;
 mod listen;
 mod lone_disk;
+mod lost_writes;
 mod member_disk;
 mod member_keeper;
 mod observer;
 mod present;
 mod raft_transport;
 mod service;
+mod share_answers;
 mod share_calls;
 mod share_maker;
 mod signing_thread;
@@ -42,16 +45,18 @@ mod status_source;
 mod steps;
 mod systemd;
 mod unserved_key;
+mod watermark_files;
 mod writers;
 
-pub use certificate_keeper::CertificateChange;
+pub use control_socket::line::CertificateChange;
 pub use control_socket::{
     ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, Shard, ask_node,
 };
 pub use error::NodeError;
 pub use lone_disk::{
-    LostWrites, above_lone_writes, check_disk_of, check_lone_disk, has_started_alone,
-    leave_out_all, lone_writes, note_older_disk, record_lone_disk, renew_lone_disk,
+    above_lone_writes, check_disk_of, check_lone_disk, has_started_alone, leave_out_all,
+    lone_writes, note_older_disk, record_lone_disk, renew_lone_disk,
 };
+pub use lost_writes::LostWrites;
 pub use member_disk::{MemberDisk, keep_proof, member_disk, vouch_for_disk};
 pub use start::run;

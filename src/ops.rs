@@ -15,24 +15,27 @@ mod page;
 mod request_stats;
 mod rpc;
 mod server;
+mod source;
 mod status;
 mod view;
 
 pub use client::{get, get_from};
 pub use durations::{Durations, SharedDurations};
-pub use findings::{Finding, Level, Timeline, judge, refusal_status};
+pub use findings::{Timeline, judge, refusal_status};
 pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_last;
 pub use metrics::{Description, Sample, descriptions};
 pub use request_stats::{Answered, RequestStats};
 pub use rpc::Comparison;
-pub use server::{Source, serve};
+pub use server::serve;
+pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
-    ChainStatus, Counts, GET_KEY, KeyFaultStatus, LastDenied, LastFailed, LastSignState,
-    LastSigned, MemberStatus, MissingStatus, RawCounts, RecoveryStatus, RefusalStatus, RpcStatus,
-    ServiceCounts, ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
+    ChainStatus, Counts, Finding, GET_KEY, KeyFaultStatus, LastDenied, LastFailed, LastSignState,
+    LastSigned, Level, MemberStatus, MissingStatus, RawCounts, RecoveryStatus, RefusalStatus,
+    RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus,
+    WatermarkStatus,
 };
 pub use view::View;
 

@@ -30,11 +30,11 @@ pub use cosigner_core::participant::{Participant, Starting};
 pub use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 pub use cosigner_core::state_current::{DiskAtStart, Holders, Start, StateCurrent};
 pub use engine::hindrance::Hindrance;
+pub use engine::io::RecoverySnapshot;
 pub use engine::{
     Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot, Replica,
     Snapshot,
 };
-pub use recovery::RecoverySnapshot;
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;
 pub use task::{Computed, Task};

@@ -18,7 +18,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::chains::{Chain, configure, make_chains, vote};
-use crate::site::percentile;
+use crate::row::percentile;
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::node::{Node, Outcome, content};
 

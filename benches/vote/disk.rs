@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use rustix::fs::OFlags;
 
+use crate::row::percentile;
 use crate::row::{Goal, Row, milliseconds};
 use crate::run::Run;
-use crate::site::percentile;
 
 /// A slot of a watermark file.
 const SLOT: [u8; 4096] = [0x5a; 4096];

@@ -8,9 +8,10 @@ use std::thread;
 use std::time::Duration;
 
 use crate::load::{Load, PACE, Voted, lost, signed};
+use crate::row::percentile;
 use crate::row::{Row, milliseconds};
 use crate::run::{Run, at_most_ms, left_out};
-use crate::site::{Site, percentile, with_lost};
+use crate::site::{Site, with_lost};
 use crate::support::cluster::{Cluster, Shape, command};
 
 /// The worst vote of so many hand-overs counts.

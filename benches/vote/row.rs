@@ -119,3 +119,8 @@ impl Figure {
 pub(crate) fn milliseconds(duration: Duration) -> f64 {
     duration.as_secs_f64() * 1000.0
 }
+
+/// That which so many percent do not exceed, in ms.
+pub(crate) fn percentile(durations: &[Duration], percent: usize) -> f64 {
+    Row::of_votes("", durations).percentile(percent).expect("something was measured")
+}

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::floor::{Floor, Least};
+use crate::row::percentile;
 use crate::row::{Goal, Row};
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
@@ -128,11 +129,6 @@ impl Votes {
         let row = Row::of_votes(name, &self.took).floor(self.floor());
         if self.lost == 0 { row } else { with_lost(row, self.lost) }
     }
-}
-
-/// That which so many percent do not exceed, in ms.
-pub(crate) fn percentile(durations: &[Duration], percent: usize) -> f64 {
-    Row::of_votes("", durations).percentile(percent).expect("something was measured")
 }
 
 pub(crate) fn with_lost(row: Row, lost: u32) -> Row {

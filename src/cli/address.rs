@@ -1,11 +1,10 @@
 //! `address`, and how keys and addresses are written for people.
 
+use super::Failure;
 use crate::config::{Bech32Prefix, ChainSettings, HostPort, Overrides, ValueError};
 use crate::home::{Home, consensus_keys};
 use crate::privval::Version;
 use crate::types::{ChainId, PublicKey};
-
-use super::Failure;
 
 /// Print the validator's consensus address and public key
 ///

@@ -2,6 +2,9 @@
 
 use std::fmt::Write as _;
 
+use super::Failure;
+use super::leader::member;
+use super::running::change_in_node;
 use crate::doctor::refusing_members;
 use crate::fs::remove_secret;
 use crate::home::{
@@ -11,10 +14,6 @@ use crate::home::{
 use crate::node::{CertificateChange, ControlRequest};
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, MemberId, name_members};
-
-use super::Failure;
-use super::leader::member;
-use super::running::change_in_node;
 
 /// The certificates by which cosigners recognise each other, and how to renew them
 ///

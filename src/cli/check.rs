@@ -5,6 +5,9 @@ use std::fmt::{self, Write as _};
 use std::io;
 use std::net::{SocketAddr, TcpListener};
 
+use super::failure::{Exit, Failure};
+use super::overrides::OverrideArgs;
+use super::variables;
 use crate::backend::KeyFault;
 use crate::config::{KeySource, Settings};
 use crate::home::{
@@ -16,10 +19,6 @@ use crate::privval::Version;
 use crate::service::{Identity, KeyFacts};
 use crate::types::ChainId;
 use crate::watermark::Record;
-
-use super::failure::{Exit, Failure};
-use super::overrides::OverrideArgs;
-use super::variables;
 
 /// Check whether this home is fit to start
 ///

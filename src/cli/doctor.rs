@@ -6,6 +6,10 @@ use std::net::{SocketAddr, TcpListener};
 
 use serde_json::json;
 
+use super::check::{REPLACE_CERTIFICATE, service_expiry};
+use super::failure::{Exit, Failure};
+use super::running::{Running, RunningArgs};
+use super::state::now;
 use crate::config::{HostPort, Overrides};
 use crate::doctor::{
     Finding, Level, compare_with_chain, lock_holder, look_at_disk, look_at_machine, look_at_status,
@@ -17,11 +21,6 @@ use crate::home::{
 };
 use crate::node::check_disk_of;
 use crate::ops::{Status, VERSION};
-
-use super::check::{REPLACE_CERTIFICATE, service_expiry};
-use super::failure::{Exit, Failure};
-use super::running::{Running, RunningArgs};
-use super::state::now;
 
 const HOME: &str = "home";
 const KEY: &str = "key";

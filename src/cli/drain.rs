@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
-use crate::home::Home;
-use crate::node::{ControlReply, ControlRequest, NodeCall};
-
 use super::Failure;
 use super::running::no_reply;
+use crate::home::Home;
+use crate::node::{ControlReply, ControlRequest, NodeCall};
 
 /// How long the node may take to transfer leadership.
 const PREPARING: Duration = Duration::from_secs(15);

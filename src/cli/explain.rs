@@ -2,11 +2,10 @@
 
 use std::fmt::Write as _;
 
-use crate::history::{Explanation, Gap, Heights, Missed, Part, What};
-use crate::home::Home;
-
 use super::Failure;
 use super::running::{Running, RunningArgs};
+use crate::history::{Explanation, Gap, Heights, Missed, Part, What};
+use crate::home::Home;
 
 /// Explain why a vote was signed, late or missing
 ///

@@ -2,11 +2,10 @@
 
 use zeroize::Zeroizing;
 
+use super::Failure;
 use crate::config::{KeysSecret, NodeSettings, Overrides};
 use crate::home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
 use crate::keystore::{SecretKind, StoredKeys, remove_former};
-
-use super::Failure;
 
 /// Encrypt keys/, so that nobody can use the share on a stolen disk or backup
 ///

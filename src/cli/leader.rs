@@ -1,13 +1,12 @@
 //! `leader`, and `leader transfer`.
 
+use super::Failure;
+use super::running::{Running, RunningArgs, no_reply};
 use crate::config::Overrides;
 use crate::home::Home;
 use crate::node::{ControlReply, ControlRequest, LeaderAt, ask_node};
 use crate::ops::Status;
 use crate::types::MemberId;
-
-use super::Failure;
-use super::running::{Running, RunningArgs, no_reply};
 
 /// Show which cosigner is the leader, as this node sees it, or transfer leadership
 ///

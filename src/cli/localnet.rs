@@ -5,9 +5,8 @@ use std::time::Duration;
 
 use clap::value_parser;
 
-use crate::localnet::{self, Show};
-
 use super::Failure;
+use crate::localnet::{self, Show};
 
 /// Try it out: a 2-of-3 cluster and a validator on this machine
 ///

@@ -12,16 +12,15 @@ use std::path::Path;
 
 use sha2::{Digest as _, Sha256};
 
+use super::Failure;
+use super::address::host_port;
+use super::provision::{Out, check_alone, cosigners, next_steps, write_file, write_one_member};
 use crate::config::{HostPort, Overrides};
 use crate::fs::{read_text, remove_secret};
 use crate::home::{Home, read_certificate_key};
 use crate::ops::GET_KEY;
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, CheckNumber, Cluster, Member, MemberId, Threshold};
-
-use super::Failure;
-use super::address::host_port;
-use super::provision::{Out, check_alone, cosigners, next_steps, write_file, write_one_member};
 use lines::{MemberLine, read_lines};
 
 /// Many times what the lines of a cluster have, in bytes.

@@ -2,10 +2,9 @@
 
 use std::path::PathBuf;
 
+use super::Failure;
 use crate::config::{ConfigError, Overrides};
 use crate::home::{Home, create_noise_identity, read_noise_identity};
-
-use super::Failure;
 
 /// Print the id by which noise:// validators know this signer
 ///

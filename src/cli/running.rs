@@ -6,12 +6,11 @@ use std::net::SocketAddr;
 
 use serde::de::DeserializeOwned;
 
+use super::Failure;
 use crate::config::{OpsListen, Overrides};
 use crate::home::Home;
 use crate::node::{ControlReply, ControlRequest, ask_node};
 use crate::ops::{self, Status};
-
-use super::Failure;
 
 /// Why a request to the running node's socket has no answer. `hint` says what to do if the node runs.
 pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {

@@ -5,11 +5,9 @@ use std::fmt::Write as _;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 
-use crate::home::Home;
-
-use super::Failure;
 use super::overrides::OverrideArgs;
-use super::variables;
+use super::{Failure, variables};
+use crate::home::Home;
 
 /// Print each setting with its value and where that comes from
 ///

@@ -9,15 +9,13 @@ use rustix::process::{
 };
 use tracing::warn;
 
+use super::overrides::OverrideArgs;
+use super::{Failure, variables};
 use crate::config::{ConfigError, LogFormat, Overrides, Settings};
 use crate::home::{Home, HomeError, LoadError, Loaded, load};
 use crate::keystore::remove_former;
 use crate::node::{self, leave_out_all, note_older_disk};
 use crate::ops::{LogError, LogStyle, init_log};
-
-use super::Failure;
-use super::overrides::OverrideArgs;
-use super::variables;
 
 /// What is enough for all chains and cosigners, whoever else connects.
 const FEWEST_FILES: u64 = 512;

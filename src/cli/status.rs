@@ -4,15 +4,14 @@ use std::fmt::{self, Display, Formatter};
 use std::io::{self, Write as _};
 use std::time::Duration;
 
+use super::Failure;
+use super::running::{Running, RunningArgs};
+use super::state::now;
 use crate::home::Home;
 use crate::ops::{
     ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
     ServiceStatus, Status, ValidatorStatus,
 };
-
-use super::Failure;
-use super::running::{Running, RunningArgs};
-use super::state::now;
 
 /// Time between two looks of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);

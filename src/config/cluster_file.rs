@@ -9,13 +9,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::types::{
-    Algorithm, CertificatePin, Cluster, ClusterKey, Member, MemberId, SetupHash, Threshold,
-};
-
 use super::read::{Bytes32, Chain, Id, Parsed, PublicKeyText, public_key};
 use super::text::{Lines, quoted};
 use super::{ConfigError, HostPort};
+use crate::types::{
+    Algorithm, CertificatePin, Cluster, ClusterKey, Member, MemberId, SetupHash, Threshold,
+};
 
 /// The only format there is.
 const VERSION: u64 = 1;

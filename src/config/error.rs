@@ -3,7 +3,7 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use super::text::{Lines, key_before, mistyped, with_suggestion};
+use super::text::{Line, Lines, key_before, mistyped, with_suggestion};
 use crate::types::ChainId;
 
 /// Why `cosigner.toml` or `cluster.toml` was refused. All of these end with exit code 2.
@@ -47,14 +47,6 @@ impl ConfigError {
         }
         Self::in_file(file, format_args!("cannot be read: {source}"))
     }
-}
-
-/// A line of a file, to say what is wrong there.
-#[derive(Clone, Copy)]
-pub(super) struct Line<'f> {
-    pub(super) file: &'f Path,
-    /// From 1.
-    pub(super) number: usize,
 }
 
 impl Line<'_> {

@@ -4,12 +4,11 @@ use std::net::SocketAddr;
 
 use zeroize::Zeroizing;
 
-use crate::types::{ChainId, MemberId, PublicKey};
-use crate::validator::Address as ValidatorAddress;
-
 use super::Bech32Prefix;
 use super::key_source::{KeySource, ShowPin, render};
 use super::text::{joined, quoted};
+use crate::types::{ChainId, MemberId, PublicKey};
+use crate::validator::Address as ValidatorAddress;
 
 const HEAD: &str = "\
 # What this node does. Flags win over COSIGNER_… variables, those over this file. Check it: cosigner config check

@@ -5,7 +5,6 @@ use std::path::Path;
 use toml::Spanned;
 use zeroize::Zeroizing;
 
-use super::error::Line;
 use crate::types::is_lookalike;
 
 /// Where the lines of a file end. Made once for a file, so that thousands of tables take no longer each.
@@ -96,6 +95,14 @@ pub(super) fn key_before(text: &str, offset: usize) -> Option<&str> {
 pub fn nearest<'n>(unknown: &str, known: impl Iterator<Item = &'n str>) -> Option<&'n str> {
     let nearest = known.map(|name| (strsim::levenshtein(unknown, name), name)).min();
     nearest.filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)
+}
+
+/// A line of a file, to say what is wrong there.
+#[derive(Clone, Copy)]
+pub(super) struct Line<'f> {
+    pub(super) file: &'f Path,
+    /// From 1.
+    pub(super) number: usize,
 }
 
 #[cfg(test)]

@@ -8,9 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::call::Bytes;
 use super::error::CustodyError;
-use super::secret::Secret;
+use super::secret::{Bytes, Secret};
 use crate::frost::{SigningShare, VerifyingKey, VerifyingShare, threshold_of};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold};
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::adopt::PublicShard;
 use super::error::CustodyError;
-use super::secret::Secret;
+use super::secret::{Bytes, Secret};
 use crate::types::{ChainId, ClusterKey, MemberId, PublicKey, SetupHash, Threshold};
 
 /// A question of one member to another, or to itself.
@@ -182,25 +182,6 @@ pub struct Generation {
     pub number: u32,
     /// Hash of members and key in this generation.
     pub setup: SetupHash,
-}
-
-/// Public bytes, as hexadecimal text.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(into = "String", try_from = "String")]
-pub struct Bytes(pub Vec<u8>);
-
-impl From<Bytes> for String {
-    fn from(bytes: Bytes) -> Self {
-        hex::encode(bytes.0)
-    }
-}
-
-impl TryFrom<String> for Bytes {
-    type Error = hex::FromHexError;
-
-    fn try_from(text: String) -> Result<Self, Self::Error> {
-        hex::decode(text).map(Self)
-    }
 }
 
 impl From<Generation> for (u32, SetupHash) {

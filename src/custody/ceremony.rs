@@ -6,10 +6,10 @@ use getrandom::SysRng;
 use sha2::{Digest as _, Sha256};
 
 use super::adopt::split_elsewhere;
-use super::call::{Bytes, Proposal};
+use super::call::Proposal;
 use super::error::CustodyError;
 use super::holders::Holders;
-use super::secret::Secret;
+use super::secret::{Bytes, Secret};
 use crate::frost::dkg::{Dealing, DkgError, DkgFault, Plan, SharePart, Transcript};
 use crate::frost::{SigningShare, VerifyingKey, VerifyingShare};
 use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};

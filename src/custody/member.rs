@@ -10,10 +10,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use futures_util::future::join_all;
 
 use super::adopt::KeptShard;
-use super::call::{Bytes, Call, CallReply, Generation, Holding, Proposal, SplitKey};
+use super::call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 use super::ceremony::Ceremony;
 use super::error::CustodyError;
 use super::holders::{Holders, Wish};
+use super::secret::Bytes;
 use crate::frost::SigningShare;
 use crate::frost::dkg::DkgError;
 use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};

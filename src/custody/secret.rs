@@ -1,4 +1,4 @@
-//! Parts of shares and shards on their way through memory, and the JSON around them.
+//! Parts of shares and shards on their way through memory, the JSON around them, and public bytes beside them.
 
 use std::{fmt, io};
 
@@ -106,6 +106,25 @@ impl io::Write for Length {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
+    }
+}
+
+/// Public bytes, as hexadecimal text.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(into = "String", try_from = "String")]
+pub struct Bytes(pub Vec<u8>);
+
+impl From<Bytes> for String {
+    fn from(bytes: Bytes) -> Self {
+        hex::encode(bytes.0)
+    }
+}
+
+impl TryFrom<String> for Bytes {
+    type Error = hex::FromHexError;
+
+    fn try_from(text: String) -> Result<Self, Self::Error> {
+        hex::decode(text).map(Self)
     }
 }
 

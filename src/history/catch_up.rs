@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::explain::{MemberPart, precommits};
+use super::event::Event;
 
 /// An interval is no sign of trouble unless it is longer than usual by this much, in milliseconds.
 const UNUSUAL_MS: u64 = 2000;
@@ -24,9 +24,9 @@ struct Asked {
 }
 
 impl Pace {
-    pub(super) fn of(members: &[MemberPart]) -> Self {
+    pub(super) fn of<'e>(precommits: impl Iterator<Item = (u16, &'e Event)>) -> Self {
         let mut all: BTreeMap<u16, Asked> = BTreeMap::new();
-        for (member, event, _) in precommits(members) {
+        for (member, event) in precommits {
             let asked = &mut all.entry(member).or_default().at;
             let first = asked.entry(event.height).or_insert(event.at);
             *first = event.at.min(*first);

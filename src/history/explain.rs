@@ -141,7 +141,8 @@ impl<'m> Record<'m> {
             let answer = event.answered().map(|answered| (member, event, answered));
             answers.entry(event.height).or_default().extend(answer);
         }
-        Self { members, blocks, pace: Pace::of(members), answers }
+        let pace = Pace::of(precommits(members).map(|(member, event, _)| (member, event)));
+        Self { members, blocks, pace, answers }
     }
 
     /// The answers of a round. Without a given one, the last one with a precommit counts: a block is committed in it.

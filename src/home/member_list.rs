@@ -4,6 +4,8 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
+use super::load::{certificates, moved};
+use super::{Home, HomeLock, LoadError, forget_incarnations, open_keys, write_certificates};
 use crate::config::{NodeSettings, Overrides, render_cluster};
 use crate::fs::replace;
 use crate::keystore::Keystore;
@@ -11,9 +13,6 @@ use crate::protocol::Certificates;
 use crate::store::Store;
 use crate::types::{CertificatePin, ChainId, Cluster, ClusterKey, Member, MemberId, name_members};
 use crate::watermark::{Fault, peek};
-
-use super::load::{certificates, moved};
-use super::{Home, HomeLock, LoadError, forget_incarnations, open_keys, write_certificates};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case", deny_unknown_fields)]

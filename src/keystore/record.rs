@@ -5,13 +5,12 @@ use std::fmt::Display;
 
 use zeroize::Zeroizing;
 
+use super::HeldShare;
 use crate::frost::SigningShare;
 use crate::types::{
     Algorithm, CertificatePin, Cluster, ClusterKey, MemberId, PublicKey, Reader, SetupHash,
     Threshold,
 };
-
-use super::HeldShare;
 
 const FORMAT: u8 = 1;
 /// Format, t, n, generation, hash, public key, share.

@@ -12,11 +12,10 @@ use std::time::{Duration, Instant};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::ops::{self, Status};
-
 use super::process::{LOOK, complete, ended, failed, last_lines, start, temporary, wait_for};
 use super::throwaway::free_address;
 use super::{CHAIN, write_throwaway_key};
+use crate::ops::{self, Status};
 
 const ELECTION: Duration = Duration::from_secs(30);
 /// How long a member may take to end before it is killed.

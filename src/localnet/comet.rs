@@ -10,12 +10,10 @@ use std::time::Duration;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::ops;
-
-use super::Row;
 use super::process::{complete, ended, failed, last_lines, start, temporary, wait_for};
 use super::throwaway::free_address;
-use super::{CHAIN, PATIENCE};
+use super::{CHAIN, PATIENCE, Row};
+use crate::ops;
 
 /// `BlockIDFlag` of a validator that signed the block.
 const COMMITTED: i64 = 2;

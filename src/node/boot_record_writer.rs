@@ -9,7 +9,7 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 use super::error::KeepError;
-use super::startup_check::Files;
+use super::watermark_files::Files;
 use super::writers::WriterHandle;
 use crate::watermark::{self, BootRecord, BootRecordError, BootRecordSlot, Tag};
 use cosigner_core::state_current::INCARNATIONS;

@@ -4,39 +4,14 @@
 use std::io;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-use super::control_socket::ControlReply;
+use super::control_socket::line::{CertificateChange, ControlReply};
 use crate::home::{Home, write_certificates};
 use crate::protocol::Certificates;
-use crate::types::{CertificatePin, Cluster, MemberId};
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case", deny_unknown_fields)]
-pub enum CertificateChange {
-    Accept {
-        member: MemberId,
-        certificate: CertificatePin,
-    },
-    /// Accept a member's unused next certificate no more.
-    Cancel {
-        member: MemberId,
-    },
-}
-
-impl CertificateChange {
-    /// Makes the change. Returns whether it makes a difference.
-    pub fn apply(&self, certificates: &mut Certificates) -> Result<bool, String> {
-        let changed = match *self {
-            Self::Accept { member, certificate } => certificates.accept(member, certificate),
-            Self::Cancel { member } => certificates.cancel(member),
-        };
-        changed.map_err(|why| why.to_string())
-    }
-}
+use crate::types::Cluster;
 
 #[derive(Clone)]
 pub(super) struct CertificateKeeper {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::block_check::BlockCheck;
-use super::engine_thread::{now, wall};
+use super::clock::{now, wall};
 use super::error::NodeError;
 use super::event;
 use super::key_threads::KeyThread;

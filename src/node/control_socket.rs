@@ -1,7 +1,7 @@
 //! The Unix socket in a member's home, through which commands reach the running node. Only the
 //! home's own user may open it, and no command makes a cosigner sign.
 
-mod line;
+pub(super) mod line;
 #[cfg(test)]
 mod tests;
 
@@ -21,8 +21,7 @@ use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 use zeroize::Zeroizing;
 
-use self::line::Near;
-use self::line::{ANSWERING, MOST_BYTES, to_line};
+use self::line::{ANSWERING, MOST_BYTES, Near, to_line};
 use super::certificate_keeper::CertificateKeeper;
 use super::drain::{give_up_leadership, obstacle, with_findings};
 use super::member_keeper::MemberKeeper;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::engine_thread::now;
+use super::clock::now;
 use super::event::RaftCommand;
 use crate::history::{Event, History};
 use crate::ops::{RequestStats, write_line, write_raw_line};

@@ -2,13 +2,14 @@
 //! effects.
 
 use std::collections::{BTreeMap, HashMap};
-use std::time::{Instant, SystemTime};
+use std::time::Instant;
 
 use getrandom::SysRng;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::sleep_until;
 use tracing::{debug, warn};
 
+use super::clock::wall;
 use super::compute::Compute;
 use super::deferred_work::{DeferredWork, QUIET};
 use super::event::{Ending, EngineStatus, Event};
@@ -16,12 +17,11 @@ use super::incarnation_keeper::{Keeper, Task};
 use super::key_threads::{KeyThread, no_thread};
 use super::steps;
 use super::writers::Writer;
-use crate::history::Now;
 use crate::peer::{self, Link, Permit};
 use crate::privval::SignRequest;
 use crate::protocol::LinkId;
 use crate::signing::{Conclusion, Effect, Engine, Input, RawReply, RawVerdict, Verdict};
-use crate::types::{ChainId, MemberId, UnixMillis};
+use crate::types::{ChainId, MemberId};
 use crate::validator::Control;
 use crate::watermark::Record;
 
@@ -427,13 +427,4 @@ impl EngineThread {
             );
         }
     }
-}
-
-/// The wall clock, for the height-jump rule and for what is shown.
-pub(super) fn wall() -> UnixMillis {
-    SystemTime::now().into()
-}
-
-pub(super) fn now() -> Now {
-    Now { instant: Instant::now(), wall: wall() }
 }

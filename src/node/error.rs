@@ -4,7 +4,7 @@ use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 
-use super::lone_disk::LostWrites;
+use super::lost_writes::LostWrites;
 use crate::frost::FrostError;
 use crate::peer::SetupError;
 use crate::raft::RaftError;

@@ -8,7 +8,6 @@ use prost::Message as _;
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 
-use super::present::Questions;
 use crate::history::{
     BEFORE, Event, Explanation, History, MemberPart, Missed, Part, Present, Question, Remembered,
     explain, missed,
@@ -170,3 +169,7 @@ fn received(answer: &[u8], from: i64, to: i64) -> Part {
 fn unreachable(why: &dyn std::fmt::Display) -> Part {
     Part::Unreachable { unreachable: why.to_string() }
 }
+
+/// Questions of the other members, and whether they want only recent votes. The answer is a [`Present`], encoded here and not by
+/// the signing thread.
+pub(super) type Questions = mpsc::Receiver<(bool, oneshot::Sender<Vec<u8>>)>;

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 use tracing::error;
 
 use super::boot_record_writer::BootRecordWriter;
-use super::engine_thread::wall;
+use super::clock::wall;
 use super::error::{KeepError, NodeError};
 use super::event::Event;
 use super::startup_check::next_incarnation;

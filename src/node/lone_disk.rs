@@ -2,84 +2,28 @@
 //! further (I8).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use cosigner_core::state_current::{INCARNATIONS, StateCurrent};
 use tracing::warn;
 
-use super::engine_thread::wall;
+use super::clock::wall;
 use super::error::{KeepError, NodeError};
-use super::startup_check::{Files, hand_over};
-use crate::fs::shell;
+use super::lost_writes::LostWrites;
+use super::watermark_files::{Files, hand_over};
 use crate::home::{
     BootRecordPlaces, Home, Loaded, LoadedChain, note_lost_writes, noted_lost_writes,
 };
 use crate::signing::UnconfiguredChain;
 use crate::types::{ChainId, KeyId, PublicKey};
 use crate::watermark::{
-    BootRecord, BootRecordError, Fault, FileError, Sharing, Unproven, WatermarkFile, file_name,
-    list, sequence_at,
+    BootRecord, BootRecordError, Fault, FileError, Sharing, WatermarkFile, file_name, list,
+    sequence_at,
 };
+use cosigner_core::state_current::{INCARNATIONS, StateCurrent};
 
 /// More than it takes to write a mark into a watermark file.
 const WRITES_OF_A_MARK: u64 = 8;
-
-/// What a disk has forgotten since this machine booted.
-#[derive(Debug)]
-pub struct LostWrites {
-    home: PathBuf,
-    chains: BTreeMap<ChainId, Unproven>,
-}
-
-impl LostWrites {
-    pub fn concerns(&self, chain: &ChainId) -> bool {
-        self.chains.contains_key(chain)
-    }
-
-    /// Notes them on that disk: it is refused after a reboot, too.
-    fn note(&self, home: &Home) {
-        let lost = self.chains.values().filter_map(|why| match why {
-            Unproven::Gone { name, witness } | Unproven::Lower { name, witness, .. } => {
-                Some((name.clone(), *witness))
-            }
-            _ => None,
-        });
-        let lost: BTreeMap<String, u64> = lost.collect();
-        if !lost.is_empty()
-            && let Err(why) = note_lost_writes(home, lost)
-        {
-            warn!(%why, "after a reboot, nothing will know that this disk has gone back in time");
-        }
-    }
-}
-
-/// The remedy is in full, and for every chain: raised one by one, none of them signs before all are.
-impl fmt::Display for LostWrites {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let home = shell(&self.home.display().to_string());
-        write!(
-            f,
-            "this disk has gone back in time. What was signed since is forgotten, and signing on would be a double sign. Run \
-             for each of these chains, with a height H that it has not reached:"
-        )?;
-        for (chain, why) in &self.chains {
-            // A file that is gone is made, one that is older raised.
-            let verb = if matches!(why, Unproven::Gone { .. }) { "init" } else { "raise" };
-            let chain = shell(chain.as_str());
-            write!(
-                f,
-                "\n  cosigner state {verb} --home {home} --chain-id {chain} --height H   ({why})"
-            )?;
-        }
-        write!(
-            f,
-            "\nA ceiling that was set since is forgotten, too: set it again. If another signer has taken over one of these chains \
-             since, take that chain out of cosigner.toml. Then start this cosigner"
-        )
-    }
-}
 
 /// Refuses the disk of a node alone if it has gone back in time since this machine booted. Run this
 /// before a command writes to the disk, because a write makes an old disk look new.

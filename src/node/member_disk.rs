@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::error::{KeepError, NodeError};
-use super::startup_check::Files;
+use super::watermark_files::Files;
 use crate::home::{
     Home, IncarnationStore, StoredIncarnations, TakenState, note_boot_record, put_trusted,
 };

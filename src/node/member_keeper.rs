@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::Mutex;
 use tracing::info;
 
-use super::control_socket::ControlReply;
+use super::control_socket::line::ControlReply;
 use super::share_maker::ShareMaker;
 use crate::home::MemberChange;
 use crate::peer::Setup;

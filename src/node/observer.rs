@@ -11,9 +11,8 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use super::explainer::Explainer;
 use super::present::{RECENT, status_of, strips};
-use super::status_source::StatusSource;
-use crate::history::{Present, Vote};
-use crate::ops::{Status, Timeline};
+use super::status_source::{Observed, StatusSource};
+use crate::history::Present;
 use crate::peer::RaftCallError;
 use crate::protocol::Misbehaviour;
 use crate::types::{ChainId, MemberId, Refusal};
@@ -21,16 +20,6 @@ use crate::types::{ChainId, MemberId, Refusal};
 const EVERY: Duration = Duration::from_secs(1);
 /// How long a member counts as misbehaving after it has.
 const MISBEHAVES_FOR: Duration = Duration::from_secs(600);
-
-/// What is known besides the facts of this node, as of the last second.
-#[derive(Clone, Default)]
-pub(super) struct Observed {
-    pub(super) others: BTreeMap<MemberId, Result<Status, String>>,
-    pub(super) votes: Arc<BTreeMap<String, Vec<Vote>>>,
-    pub(super) refusals: BTreeMap<MemberId, Refusal>,
-    pub(super) misbehaved: BTreeMap<MemberId, (Misbehaviour, Instant)>,
-    pub(super) timeline: Timeline,
-}
 
 pub(super) struct Observer {
     source: StatusSource,

@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use prost::Message as _;
-use tokio::sync::{mpsc, oneshot};
 use tokio::time::timeout;
 
-use super::engine_thread::wall;
+use super::clock::wall;
+use super::explainer::Questions;
 use super::status_source::StatusSource;
 use crate::history::{History, MemberPart, NewestVotes, Part, Present, Remembered, Vote, strip};
 use crate::ops::Status;
@@ -21,10 +21,6 @@ const FRESH: Duration = Duration::from_millis(500);
 const ENGINE_TIMEOUT: Duration = Duration::from_millis(800);
 /// Longest status of another member, in bytes: many times what 100 chains need.
 const MOST_STATUS_BYTES: usize = 512 * 1024;
-
-/// Questions of the other members, and whether they want only recent votes. The answer is a [`Present`], encoded here and not by
-/// the signing thread.
-pub(super) type Questions = mpsc::Receiver<(bool, oneshot::Sender<Vec<u8>>)>;
 
 pub(super) async fn answer(mut questions: Questions, source: StatusSource) {
     let mut last: Option<(Instant, Present)> = None;

@@ -1,15 +1,13 @@
 //! How members ask each other while they make shares: over Raft's connections.
 
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
+use tokio::sync::oneshot;
 
 use super::event::{EngineStatus, Event};
-use super::share_maker::{STOPPING, ShareMaker};
-use crate::custody::{Call, CallReply, Peers, SecretJson};
+use crate::custody::{Call, CallReply, Peers};
 use crate::peer::{RaftCallError, RaftChannels};
 use crate::signing::Snapshot;
 use crate::types::{Incarnation, MemberId};
@@ -17,34 +15,7 @@ use crate::types::{Incarnation, MemberId};
 /// How long a member may take for one step. It writes to its disk, and asks all others.
 const STEP: Duration = Duration::from_secs(20);
 
-/// The steps that other members ask for.
-pub(super) struct ShareCalls {
-    /// There as soon as this node can make shares.
-    maker: OnceLock<Arc<ShareMaker>>,
-    turns: Arc<Semaphore>,
-}
-
-/// How many steps are done at the same time. Each of 14 others may wait for one that waits for all others.
-const TURNS: usize = 64;
-
-impl Default for ShareCalls {
-    fn default() -> Self {
-        Self { maker: OnceLock::new(), turns: Arc::new(Semaphore::new(TURNS)) }
-    }
-}
-
-impl ShareCalls {
-    pub(super) fn begin(&self, maker: Arc<ShareMaker>) {
-        // Once in a process.
-        let _ = self.maker.set(maker);
-    }
-
-    /// Waits until one more step may be done. However many calls a member makes, those that wait end with its patience.
-    pub(super) async fn turn(&self) -> Option<(Arc<ShareMaker>, OwnedSemaphorePermit)> {
-        let maker = Arc::clone(self.maker.get()?);
-        Some((maker, Arc::clone(&self.turns).acquire_owned().await.ok()?))
-    }
-}
+pub(super) const STOPPING: &str = "this node is stopping";
 
 pub(super) struct OtherMembers {
     pub(super) channels: RaftChannels,
@@ -55,7 +26,7 @@ pub(super) struct OtherMembers {
 /// on its disk.
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-struct Envelope<C> {
+pub(super) struct Envelope<C> {
     call: C,
     by: Sent,
     /// The latest of the member asked, if the caller knows one.
@@ -76,7 +47,7 @@ impl<C> Envelope<C> {
     }
 
     /// The call, if neither process is superseded as far as both know.
-    fn open(self, from: MemberId, own: &Snapshot) -> Result<C, String> {
+    pub(super) fn open(self, from: MemberId, own: &Snapshot) -> Result<C, String> {
         let latest = own.incarnations.get(&from).copied().map(sent);
         if latest > Some(self.by) {
             return Err("another process of the member that asks has begun since".to_owned());
@@ -103,21 +74,6 @@ impl Peers for OtherMembers {
             if reply.is_empty() { "is starting or stopping" } else { "gives a malformed answer" };
         serde_json::from_slice(&reply).map_err(|_| why.to_owned())
     }
-}
-
-pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> SecretJson {
-    let opened = match serde_json::from_slice::<Envelope<Call>>(call) {
-        Ok(envelope) => {
-            let status = maker.vault().status().await;
-            status.and_then(|status| envelope.open(from, &status.snapshot))
-        }
-        Err(why) => Err(format!("it does not know this step: {why}")),
-    };
-    let reply = match opened {
-        Ok(call) => maker.answer(from, call).await,
-        Err(why) => CallReply::Refused(why),
-    };
-    SecretJson::of(&reply, b"")
 }
 
 pub(super) async fn status(events: &UnboundedSender<Event>) -> Result<EngineStatus, String> {

@@ -11,10 +11,10 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::control_socket::{ControlReply, ControlRequest, MadeShares};
-use super::engine_thread::wall;
+use super::clock::wall;
+use super::control_socket::line::{ControlReply, ControlRequest, MadeShares};
 use super::event::{EngineStatus, Event};
-use super::share_calls::{self, OtherMembers};
+use super::share_calls::{self, OtherMembers, STOPPING};
 use super::unserved_key::unserved_key;
 use crate::custody::{Adoption, Bytes, CustodyError, Generation, Local, Member, Vault, Wish};
 use crate::frost::SigningShare;
@@ -35,7 +35,6 @@ const FORMER_HOLDERS: &str = "If the keys/ of a member are from before others go
 const WRITING: Duration = Duration::from_secs(5);
 
 const NO_SHARE: &str = "has no share of this key";
-pub(super) const STOPPING: &str = "this node is stopping";
 
 /// This node, as the others make shares with it.
 pub(super) type ShareMaker = Member<OtherMembers, HomeVault>;

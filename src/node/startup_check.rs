@@ -4,23 +4,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use cosigner_core::state_current::{DiskAtStart, Holders, INCARNATIONS, Start};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 use tracing::{info, warn};
 
-use super::engine_thread::wall;
 use super::error::{KeepError, NodeError};
 use super::lone_disk::{LoneBootRecords, open_lone};
+use super::watermark_files::Files;
 use crate::config::NodeSettings;
 use crate::home::{
     BootRecordPlaces, Home, LoadedChain, LoadedWatermark, Membership, StoredIncarnations,
 };
 use crate::signing::UnconfiguredChain;
 use crate::types::{ChainId, Incarnation, KeyId, Threshold, name_members};
-use crate::watermark::{
-    self, BootId, BootRecord, BootRecordError, Elsewhere, Sharing, Unproven, WatermarkFile,
-};
+use crate::watermark::{self, BootId, BootRecord, BootRecordError, Sharing, Unproven};
+use cosigner_core::state_current::{DiskAtStart, Holders, Start};
 
 /// What the start knows before it asks the other members.
 pub(super) struct Found {
@@ -241,33 +239,6 @@ fn say_why_unproven(membership: &Membership, disk: &DiskAtStart<'_>, here: Optio
     }
 }
 
-/// Chains that were ever served, and are not in the settings any more, count as handed over to another signer: they sign again
-/// only after somebody has told what was signed since. `older` are files that have gone back in time, and have to look like it.
-pub(super) fn hand_over(
-    watermarks: &Path,
-    unserved: &BTreeSet<(ChainId, KeyId)>,
-    files: &mut [UnconfiguredChain],
-    older: &BTreeSet<String>,
-) -> Result<(), watermark::FileError> {
-    let is_unserved =
-        |file: &&mut UnconfiguredChain| unserved.contains(&(file.chain.clone(), file.key));
-    for file in
-        files.iter_mut().filter(is_unserved).filter(|file| file.record.elsewhere().is_none())
-    {
-        info!(chain = %file.chain, "not in cosigner.toml: counts as handed over to another signer");
-        let read = WatermarkFile::read(watermarks, &file.chain, &file.key)?;
-        // Above every copy of this file from before.
-        let begun = match older.contains(&watermark::file_name(&file.chain, &file.key)) {
-            true => read.begin(),
-            false => read.begin_after(wall()),
-        };
-        let (mut open, ..) = begun?;
-        open.set_elsewhere(Some(Elsewhere::LeftOut))?;
-        file.record = file.record.clone().with_elsewhere(Some(Elsewhere::LeftOut));
-    }
-    Ok(())
-}
-
 /// Nobody else on this machine signs with a key of this cluster: no node alone with a copy, and no other cluster.
 fn share_keys(
     boot_record: Option<&BootRecord>,
@@ -303,49 +274,6 @@ pub(super) fn open(dir: &Path, owner: &[u8; 32]) -> Result<Option<BootRecord>, N
             info!(%why, "no witness can be kept: every start asks the other cosigners");
             Ok(None)
         }
-    }
-}
-
-/// The watermark files of a home, by name.
-pub(super) struct Files {
-    whole: Vec<watermark::Stored>,
-    /// Whether some file cannot be read.
-    has_damaged: bool,
-}
-
-impl Files {
-    pub(super) fn read(dir: &Path) -> Result<Self, watermark::FileError> {
-        let (whole, damaged): (Vec<_>, Vec<_>) =
-            watermark::list(dir)?.into_iter().partition(Result::is_ok);
-        let has_damaged = !damaged.is_empty();
-        for why in damaged.into_iter().filter_map(Result::err) {
-            warn!(%why, "a watermark file cannot be read");
-        }
-        Ok(Self { whole: whole.into_iter().filter_map(Result::ok).collect(), has_damaged })
-    }
-
-    /// The sequence number of each file and of the incarnation records.
-    pub(super) fn sequences(&self, incarnations: u64) -> BTreeMap<String, u64> {
-        let files =
-            self.whole.iter().map(|file| (watermark::file_name(&file.chain, &file.key), file.seq));
-        files.chain([(INCARNATIONS.to_owned(), incarnations)]).collect()
-    }
-
-    pub(super) fn unconfigured_chains(
-        self,
-        chains: &BTreeMap<ChainId, LoadedChain>,
-    ) -> Vec<UnconfiguredChain> {
-        let configured = |file: &watermark::Stored| {
-            chains.get(&file.chain).is_some_and(|chain| chain.public_key.id() == file.key)
-        };
-        let unconfigured_chains = self.whole.into_iter().filter(|file| !configured(file));
-        unconfigured_chains
-            .map(|watermark::Stored { chain, key, record, .. }| UnconfiguredChain {
-                chain,
-                key,
-                record,
-            })
-            .collect()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -12,19 +12,20 @@ use tokio::time::timeout;
 
 use super::block_check::BlockCheck;
 use super::chains::KeyFacts;
-use super::engine_thread::wall;
+use super::clock::wall;
 use super::event::{EngineStatus, Event};
 use super::explainer::Explainer;
-use super::observer::Observed;
 use super::service::Service;
-use crate::history::{Explanation, Missed};
+use crate::history::{Explanation, Missed, Vote};
 use crate::ops::{
     Answered, ChainStatus, KeyFaultStatus, MemberStatus, MissingStatus, RecoveryStatus, Sample,
-    Source, Status, VERSION, ValidatorStatus, View, WatermarkStatus, assess, judge, refusal_status,
+    Source, Status, Timeline, VERSION, ValidatorStatus, View, WatermarkStatus, assess, judge,
+    refusal_status,
 };
+use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
 use crate::signing::{ChainSnapshot, RecoverySnapshot};
-use crate::types::{ChainId, Cluster, Height, Hrs, MemberId, UnixMillis};
+use crate::types::{ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
 use crate::validator::{ConnectionState, Control};
 
 /// A signing engine that takes longer is shown as not alive.
@@ -315,4 +316,14 @@ fn recovery_status(recovery: &RecoverySnapshot) -> RecoveryStatus {
         missing: recovery.missing.iter().map(missing).collect(),
         failed: recovery.failed,
     }
+}
+
+/// What is known besides the facts of this node, as of the last second.
+#[derive(Clone, Default)]
+pub(super) struct Observed {
+    pub(super) others: BTreeMap<MemberId, Result<Status, String>>,
+    pub(super) votes: Arc<BTreeMap<String, Vec<Vote>>>,
+    pub(super) refusals: BTreeMap<MemberId, Refusal>,
+    pub(super) misbehaved: BTreeMap<MemberId, (Misbehaviour, Instant)>,
+    pub(super) timeline: Timeline,
 }

@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::error;
 
-use super::engine_thread::wall;
+use super::clock::wall;
 use super::event::Event;
 use crate::signing::Input;
 use crate::types::{ChainId, Hrs, KeyId};

@@ -12,12 +12,11 @@ mod timeline;
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize};
-
-use super::status::ChainStatus;
 use super::status::ready::NotReady;
+use super::status::{ChainStatus, Finding, Level};
 use super::view::View;
 use crate::types::printable;
+
 pub use members::refusal_status;
 pub use timeline::Timeline;
 
@@ -25,37 +24,6 @@ pub use timeline::Timeline;
 const LONGEST_TEXT: usize = 1000;
 /// Most findings, whatever other members say.
 const MOST_FINDINGS: usize = 500;
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Level {
-    /// Nothing is to be done.
-    #[default]
-    Well,
-    /// Votes are signed, but somebody should look.
-    Warning,
-    /// Votes are not signed.
-    Problem,
-}
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Finding {
-    pub word: String,
-    pub level: Level,
-    /// The chain that it concerns; absent if it concerns all.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub chain_id: Option<String>,
-    /// The member that it concerns; absent if it concerns all.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub member: Option<u16>,
-    pub text: String,
-    pub remedy: String,
-    /// When this process first saw it, in seconds since the Unix epoch.
-    pub since: u64,
-    /// How many votes of its chain, or of all chains, are known to be missed since.
-    pub missed_votes: u64,
-}
 
 impl Finding {
     fn warning(word: &str, text: impl AsRef<str>, remedy: impl AsRef<str>) -> Self {

@@ -15,9 +15,8 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use serde_json::json;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
-use super::findings::Level;
-use super::server::Source;
-use super::status::Status;
+use super::source::Source;
+use super::status::{Level, Status};
 use super::view::View;
 use crate::history::Vote;
 use crate::types::MemberId;

@@ -14,7 +14,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use sha2::{Digest as _, Sha256};
 
-use super::server::Source;
+use super::source::Source;
 use super::status::Status;
 use super::view::View;
 

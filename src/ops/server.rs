@@ -18,12 +18,10 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::connections;
 use super::live::{self, Live};
-use super::metrics::{self, Sample};
-use super::page;
+use super::source::Source;
 use super::status::Status;
-use super::view::View;
+use super::{connections, metrics, page};
 use crate::history::{Explanation, Missed};
 use crate::types::ChainId;
 
@@ -33,30 +31,6 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 type Unavailable = (StatusCode, &'static str);
 const UNAVAILABLE: Unavailable =
     (StatusCode::SERVICE_UNAVAILABLE, "the signing engine does not answer\n");
-
-pub trait Source: Clone + Send + Sync + 'static {
-    /// The current status; `None` if the signing engine has ended.
-    fn status(&self) -> impl Future<Output = Option<Status>> + Send;
-
-    /// The current metrics; `None` if the signing engine has ended.
-    fn sample(&self) -> impl Future<Output = Option<Sample>> + Send;
-
-    fn chains(&self) -> Vec<ChainId>;
-
-    /// Why the vote of a height was signed, late or missing, as far as all members remember.
-    fn explain(
-        &self,
-        chain: &ChainId,
-        height: i64,
-        round: Option<i32>,
-    ) -> impl Future<Output = Explanation> + Send;
-
-    /// The heights without a vote, as far as all members remember.
-    fn missed(&self, chain: &ChainId) -> impl Future<Output = Missed> + Send;
-
-    /// How all members are now, and the newest votes.
-    fn view(&self) -> impl Future<Output = View> + Send;
-}
 
 /// Serves until the shutdown resolves. With `hosts`, only to callers that ask for one of these names, an address or `localhost`.
 pub async fn serve<S: Source>(

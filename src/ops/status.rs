@@ -6,8 +6,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::findings::Finding;
-
 /// What brings a key to a member that has none.
 pub const GET_KEY: &str = "make a new key with `cosigner keygen`, or split a validator's key with `cosigner split-key \
      --members cluster.toml` and run `cosigner share import` on each member";
@@ -323,3 +321,34 @@ pub struct ValidatorStatus {
 
 /// A watermark under CometKMS's name.
 pub type LastSignState = WatermarkStatus;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Level {
+    /// Nothing is to be done.
+    #[default]
+    Well,
+    /// Votes are signed, but somebody should look.
+    Warning,
+    /// Votes are not signed.
+    Problem,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Finding {
+    pub word: String,
+    pub level: Level,
+    /// The chain that it concerns; absent if it concerns all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub chain_id: Option<String>,
+    /// The member that it concerns; absent if it concerns all.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub member: Option<u16>,
+    pub text: String,
+    pub remedy: String,
+    /// When this process first saw it, in seconds since the Unix epoch.
+    pub since: u64,
+    /// How many votes of its chain, or of all chains, are known to be missed since.
+    pub missed_votes: u64,
+}

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::findings::Finding;
-use super::status::{ChainStatus, Status};
+use super::status::{ChainStatus, Finding, Status};
 use crate::history::Vote;
 use crate::types::{MemberId, UnixMillis};
 

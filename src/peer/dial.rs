@@ -21,7 +21,6 @@ use tower::service_fn;
 
 use super::close_reason::{CloseReason, root_cause};
 use super::connection_log::ConnectionLog;
-use super::handshake;
 use super::io::{MemberStream, OnDrop};
 use super::link::{self, EventSink};
 use super::reconnect_backoff::ReconnectBackoff;
@@ -29,8 +28,8 @@ use super::setup::{
     CONNECT_TIMEOUT, HANDSHAKE_TIMEOUT, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Setup, SetupError,
     WINDOW_BYTES,
 };
-use super::tls;
 use super::wire::{Envelope, MAX_MESSAGE_BYTES, PeerClient};
+use super::{handshake, tls};
 use crate::protocol::{Certificates, Misbehaviour};
 use crate::types::{Member, MemberId};
 

@@ -13,8 +13,7 @@ use super::io::{AbortHandle, MemberStream};
 use super::link::Link;
 use super::reconnect_backoff::{Admission, ReconnectBackoff};
 use super::setup::Setup;
-use crate::protocol::Hello;
-use crate::protocol::Misbehaviour;
+use crate::protocol::{Hello, Misbehaviour};
 use crate::types::{CertificatePin, MemberId};
 
 /// Most connections with one certificate at the same time: signing, Raft, and lost ones that are still

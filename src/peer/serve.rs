@@ -15,7 +15,6 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::accept::{Refused, accept};
 use super::close_reason::CloseReason;
-use super::handshake;
 use super::io::{Caller, MemberStream, OnDrop};
 use super::link::{self, Event, EventSink, Link, Outgoing};
 use super::raft_channels::RaftHandler;
@@ -24,8 +23,8 @@ use super::registry::Registry;
 use super::setup::{
     HANDSHAKE_TIMEOUT, KEEPALIVE_INTERVAL, KEEPALIVE_TIMEOUT, Setup, SetupError, WINDOW_BYTES,
 };
-use super::tls;
 use super::wire::{Envelope, MAX_MESSAGE_BYTES, Peer, PeerServer, RaftCall, RaftReply};
+use super::{handshake, tls};
 use crate::protocol::Misbehaviour;
 use crate::types::MemberId;
 

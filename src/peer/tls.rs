@@ -21,7 +21,6 @@ use rustls::{
     AlertDescription, CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName,
     Error, OtherError, PeerIncompatible, ServerConfig, SignatureScheme, SupportedProtocolVersion,
 };
-
 use tokio::sync::watch;
 
 use crate::protocol::{Certificates, Identity, pin_of};

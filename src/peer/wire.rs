@@ -12,6 +12,7 @@ mod extension;
 mod fields;
 mod raw;
 mod recovery;
+mod sets;
 mod verdict;
 
 use prost::Message as _;

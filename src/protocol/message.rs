@@ -2,10 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use cosigner_core::protocol::{
-    Answer, ApprovalRequest, Carried, RawAnswer, RawShareRequest, ShareRequest,
-};
-
 use super::signed_incarnation::SignedIncarnation;
 use crate::frost::RawCommitment;
 use crate::privval::{Extension, ExtensionSignature, Fields};
@@ -13,6 +9,9 @@ use crate::types::{
     ChainId, Edition, Incarnation, KeyId, MemberId, SetupHash, Signature, Timestamp, UnixMillis,
 };
 use crate::watermark::Denial;
+use cosigner_core::protocol::{
+    Answer, ApprovalRequest, Carried, RawAnswer, RawShareRequest, ShareRequest,
+};
 
 /// Identifies a forwarded request to the member that forwarded it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

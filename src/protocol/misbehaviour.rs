@@ -15,7 +15,7 @@ pub enum Misbehaviour {
     UnaskedAnswer,
     /// No answer in time.
     Late,
-    /// A denial or failure where others signed, or that the rule of this member does not explain.
+    /// A denial or failure where others signed.
     Refusal,
     BadCommitment,
     /// A nonce commitment that this member or another one has sent before.
@@ -110,7 +110,7 @@ impl fmt::Display for Misbehaviour {
             Self::WrongSignature => "it forwarded a signature that does not verify",
             Self::UnaskedAnswer => "it sent an answer that was never asked for",
             Self::Late => "it was slow, and others were asked in its place",
-            Self::Refusal => "it refused what others signed, or what the rule allows here",
+            Self::Refusal => "it refused what others signed",
             Self::BadCommitment => "it sent an invalid nonce commitment",
             Self::ReplayedCommitment => "it sent a nonce commitment again",
             Self::TooManyCommitments => "it sent more nonce commitments than it was asked for",

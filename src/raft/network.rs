@@ -14,9 +14,8 @@ use openraft::{EmptyNode, OptionalSend, RaftNetwork, RaftNetworkFactory};
 use serde::{Deserialize, Serialize};
 
 use super::leadership::member;
-use super::types::{LogId, Snapshot, SnapshotMeta, TypeConfig, Vote};
-use super::validate;
-use super::{RaftId, RaftIdError, Settled};
+use super::types::{LogId, Request, Snapshot, TypeConfig, Vote};
+use super::{RaftId, RaftIdError, validate};
 use crate::types::MemberId;
 
 /// Carries payloads to other members. The receiver passes each to [`super::Raft::handle`] with the
@@ -46,17 +45,6 @@ pub enum TransportError {
 pub(super) struct Message {
     pub(super) to: u64,
     pub(super) request: Request,
-}
-
-/// A request to a member. With `Stand` the leader of this vote asks the receiver to stand for
-/// election at once.
-#[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-pub(super) enum Request {
-    Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<u64>),
-    Snapshot { vote: Vote, meta: SnapshotMeta, contents: Vec<Settled> },
-    Stand(Vote),
 }
 
 /// How far one message may raise the term. Elections need centuries to get this far. A member that

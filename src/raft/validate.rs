@@ -9,8 +9,7 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{EmptyNode, EntryPayload};
 
 use super::RaftId;
-use super::network::Request;
-use super::types::{LogId, TypeConfig};
+use super::types::{LogId, Request, TypeConfig};
 
 /// No log reaches this index: it takes 89 000 years at 100 entries a second.
 const MAX_INDEX: u64 = 1 << 48;

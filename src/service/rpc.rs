@@ -11,8 +11,7 @@ use tracing::{info, warn};
 
 use super::MAX_PAYLOAD_BYTES;
 use super::connection::{Busy, Connection};
-use super::directory::{Directory, Entry, NotFound, NotQueued};
-use super::directory::{Failure, Job};
+use super::directory::{Directory, Entry, Failure, Job, NotFound, NotQueued};
 use super::proto::payload::Kind;
 use super::proto::signer_service_server::SignerService;
 use super::proto::{

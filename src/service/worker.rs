@@ -7,8 +7,7 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
-use super::directory::{Directory, Entry, KeyFacts, Trouble};
-use super::directory::{Failure, Job};
+use super::directory::{Directory, Entry, Failure, Job, KeyFacts, Trouble};
 use crate::backend::{
     ConsensusKeys, KeyFault, OpenError, Permit, ServiceKey, Signatures, WholeKey,
 };

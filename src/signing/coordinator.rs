@@ -27,14 +27,14 @@ use crate::protocol::{
     RequestId, SessionId, Verdict,
 };
 use crate::raft::Settled;
-use crate::signing::engine::Effect;
+use crate::signing::engine::io::Effect;
 use crate::signing::request_trace::RequestTrace;
+use crate::signing::verified::Content;
 use crate::types::{ChainId, Incarnation, LineLimit, MemberId, UnixMillis};
 use crate::watermark::{Mark, Record};
 use chain_queue::{ChainQueue, NextStep, WrongSignature};
 use cosigner_core::key::ChainKey;
-use cosigner_core::participant::Evidence;
-use cosigner_core::participant::Participant;
+use cosigner_core::participant::{Evidence, Participant};
 use cosigner_core::verified::Verified;
 use member_table::MemberTable;
 use raw_session::RawQueue;
@@ -49,14 +49,6 @@ pub enum Origin {
     Validator(u64),
     /// Another member, which forwarded the request.
     Peer { link: LinkId, id: RequestId },
-}
-
-/// What a whole key is asked to sign. It identifies one use of the key.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Content {
-    pub(crate) fields: Fields,
-    pub(crate) extension: Option<Extension>,
-    pub(crate) wants_vote: bool,
 }
 
 /// An action that the coordinator asks the engine to carry out.

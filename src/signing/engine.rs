@@ -7,10 +7,10 @@
 //! The engine only dispatches. A request of a validator passes through [`Requests`] to the
 //! [`Coordinator`] of some member, and from there to the [`Participant`] of each signer.
 
-mod context;
+pub(crate) mod context;
 mod faults;
 pub(crate) mod hindrance;
-mod io;
+pub(crate) mod io;
 mod isolation;
 mod nonces;
 mod reports;
@@ -40,11 +40,9 @@ use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
 use crate::watermark::Record;
 use context::Peer;
 use cosigner_core::key::ChainKey;
-use cosigner_core::participant::POOL_TARGET;
-use cosigner_core::participant::RawWork;
-use cosigner_core::participant::Work;
-use cosigner_core::participant::{Admission, Participant};
-use cosigner_core::participant::{Caller, Evidence};
+use cosigner_core::participant::{
+    Admission, Caller, Evidence, POOL_TARGET, Participant, RawWork, Work,
+};
 use cosigner_core::state_current::Start;
 use faults::Faults;
 use isolation::Isolation;

@@ -7,33 +7,22 @@ use std::time::{Duration, Instant};
 
 use tracing::{error, info, warn};
 
+use crate::protocol::{
+    self, KnownWatermark, LinkId, Message, Misbehaviour, RecoveryAnswer, RecoveryBody,
+    SignedIncarnation,
+};
+use crate::signing::engine::context::Context;
+use crate::signing::engine::io::{Effect, EngineOptions, RecoverySnapshot};
+use crate::types::{ChainId, Hrs, Incarnation, MemberId, name_members};
+use crate::watermark::{Record, Watermarked};
 use cosigner_core::recovery::{
     Adopted, NotAdopted, PassedOver, Progress, Recovery, UnservedChains, UnservedKey, known_signers,
 };
 use cosigner_core::state_current::{Adoption, MustAsk, Start, StateCurrent};
 
-use crate::protocol::{
-    self, KnownWatermark, LinkId, Message, Misbehaviour, RecoveryAnswer, RecoveryBody,
-    SignedIncarnation,
-};
-use crate::signing::engine::{Context, Effect, EngineOptions};
-use crate::types::{ChainId, Hrs, Incarnation, MemberId, name_members};
-use crate::watermark::{Record, Watermarked};
-
 /// How long to wait for all members. A member that is up answers within a round trip of its link,
 /// and a link is dialled again within two seconds.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(5);
-
-/// What `/status` and `/readyz` show of an unfinished state recovery.
-#[derive(Clone, Debug, Default)]
-pub struct RecoverySnapshot {
-    pub needed: usize,
-    pub counted: BTreeSet<MemberId>,
-    /// Members whose answer is missing or does not count, with the reason.
-    pub missing: BTreeMap<MemberId, Option<String>>,
-    /// A write has failed, so this process can never prove its disk.
-    pub failed: bool,
-}
 
 /// The state recovery of this member, and its answers to those of others.
 pub(crate) struct StateRecovery {

@@ -14,13 +14,13 @@ use crate::protocol::{
 };
 use crate::signing::coordinator::signing_session::{SigningRequest, allowance};
 use crate::signing::coordinator::{Origin, REQUEST_TIMEOUT, unsignable};
-use crate::signing::engine::{Cause, Conclusion, Context, Effect};
+use crate::signing::engine::context::Context;
+use crate::signing::engine::io::{Cause, Conclusion, Effect};
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Check, Task};
 use crate::types::{ChainId, Hrs, MemberId, Step};
 use crate::watermark::Denial;
-use coordinator_health::{CoordinatorHealth, Outstanding};
-use coordinator_health::{Route, route};
+use coordinator_health::{CoordinatorHealth, Outstanding, Route, route};
 use cosigner_core::participant::Caller;
 use cosigner_core::verified::Verified;
 use failure_timer::FailureTimer;

@@ -12,13 +12,10 @@ use crate::backend::{KeyFault, Signatures};
 use crate::frost::{NonceCommitment, SigningPackage};
 use crate::privval::{Extension, Fields};
 use crate::protocol::{Forwarded, Part, SessionId, Signed};
-use crate::signing::coordinator::Content;
-use crate::signing::coordinator::signing_session::message_of;
-use crate::signing::verified::Made;
+use crate::signing::verified::{Content, Made, message_of};
 use crate::types::{ChainId, MemberId};
 use cosigner_core::key::ChainKey;
-use cosigner_core::participant::Work;
-use cosigner_core::participant::{Caller, PendingResponse, ReadyResponse};
+use cosigner_core::participant::{Caller, PendingResponse, ReadyResponse, Work};
 use cosigner_core::verified::{Verified, extension_is_signed};
 
 pub struct Task(Job);

@@ -1,12 +1,14 @@
 //! Verified signatures (I5) of a whole key, and in the Raft log.
 
-use cosigner_core::key::ChainKey;
-use cosigner_core::verified::{Verified, extension_is_signed};
+use std::borrow::Cow;
 
 use crate::backend::{KeyFault, Signatures};
-use crate::privval::{ExtensionSignature, parse_sign_bytes, sign_bytes};
+use crate::privval::{Extension, ExtensionSignature, Fields, parse_sign_bytes, sign_bytes};
+use crate::protocol::Part;
 use crate::raft::Settled;
-use crate::signing::coordinator::Content;
+use crate::types::ChainId;
+use cosigner_core::key::ChainKey;
+use cosigner_core::verified::{Verified, extension_is_signed};
 
 /// A replicated entry whose signature verifies.
 pub(crate) fn replicated(key: &ChainKey, settled: &Settled) -> Option<Verified> {
@@ -55,4 +57,26 @@ impl Made {
     pub(crate) const fn parts(&self) -> (Option<&Verified>, Option<&ExtensionSignature>) {
         (self.vote.as_ref(), self.extension.as_ref())
     }
+}
+
+/// What a whole key is asked to sign. It identifies one use of the key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Content {
+    pub(crate) fields: Fields,
+    pub(crate) extension: Option<Extension>,
+    pub(crate) wants_vote: bool,
+}
+
+/// The bytes to sign for a part. `None` if there is no such part.
+pub(crate) fn message_of<'e>(
+    part: Part,
+    chain: &ChainId,
+    fields: &Fields,
+    extension: Option<&'e Extension>,
+) -> Option<Cow<'e, [u8]>> {
+    Some(match part {
+        Part::Vote => Cow::Owned(sign_bytes(chain, fields)),
+        Part::Extension => Cow::Owned(extension?.sign_bytes(chain, fields.hrs())),
+        Part::NonRp => Cow::Borrowed(extension?.non_rp()?),
+    })
 }

@@ -9,10 +9,10 @@ use tracing::{error, info, warn};
 use crate::backend::{Approved, KeyFault, Signatures};
 use crate::privval::{Extension, RawAllowed};
 use crate::protocol::SessionId;
-use crate::signing::coordinator::Content;
-use crate::signing::engine::{Context, Effect};
+use crate::signing::engine::context::Context;
+use crate::signing::engine::io::Effect;
 use crate::signing::task::Task;
-use crate::signing::verified::Made;
+use crate::signing::verified::{Content, Made};
 use crate::types::{ChainId, Signature};
 
 /// A key that has not answered for this long is reported, and another member is asked to sign. It

@@ -8,10 +8,9 @@ use std::sync::Arc;
 
 use tracing::debug;
 
-use super::Participant;
 use super::pending_response::Caller;
-use super::preconditions;
 use super::work::Spent;
+use super::{Participant, preconditions};
 use crate::key::ChainKey;
 use crate::privval::{RawAllowed, RawMessage, RawRefused};
 use crate::protocol::{Failure, RawAnswer, RawAnswerBody, RawShareRequest, SessionId, SetShare};

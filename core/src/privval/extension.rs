@@ -7,6 +7,7 @@ use prost::bytes::Bytes;
 use sha2::{Digest as _, Sha256};
 
 use super::canonical::extension_sign_bytes;
+use super::fields::Fields;
 use crate::types::{ChainId, Hrs, Signature};
 
 /// Longest vote extension of either kind, in bytes (`types/vote.go`, `MaxVoteExtensionSize`).
@@ -115,6 +116,16 @@ impl fmt::Debug for Extension {
         shown.field("bytes", &self.bytes().len());
         shown.field("non_rp", &self.non_rp().map(Bytes::len)).finish()
     }
+}
+
+/// What is to be signed: one signature over the fields, perhaps those of an extension.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SignRequest {
+    /// The checked vote or proposal.
+    pub fields: Fields,
+    /// `Some`, perhaps empty, exactly for a precommit for a block whose validator did not ask to skip
+    /// it. Right for every release: those without extensions do not look at the extra signature.
+    pub extension: Option<Extension>,
 }
 
 #[cfg(test)]

@@ -6,9 +6,8 @@
 use std::fmt;
 
 use super::dialect::Version;
-use super::extension::{Extension, ExtensionSignature};
+use super::extension::{Extension, ExtensionSignature, SignRequest};
 use super::fields::{Fields, VoteKind};
-use super::request::SignRequest;
 use super::wire::{
     block_id, delimited, put_bytes, put_int, put_message, put_varint, timestamp as timestamp_body,
 };

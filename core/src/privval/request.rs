@@ -3,6 +3,7 @@
 use prost::Message as _;
 
 use super::dialect::Dialect;
+use super::extension::SignRequest;
 use super::extension::{Extension, MAX_EXTENSION_BYTES};
 use super::fields::{BlockId, Fields, Hash, Proposal, Vote, VoteKind};
 use super::proto::{self, message::Sum};
@@ -40,16 +41,6 @@ pub enum Request {
     },
     /// Nothing that we know. CometBFT's own signer answers with [`Reply::Empty`].
     Unknown,
-}
-
-/// What is to be signed: one signature over the fields, perhaps those of an extension.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SignRequest {
-    /// The checked vote or proposal.
-    pub fields: Fields,
-    /// `Some`, perhaps empty, exactly for a precommit for a block whose validator did not ask to skip
-    /// it. Right for every release: those without extensions do not look at the extra signature.
-    pub extension: Option<Extension>,
 }
 
 /// Why a message is not a request that can be served.

@@ -1,5 +1,8 @@
 //! `member add`, `member join` and `member remove`: more or fewer members than the cluster began with.
 
+use super::lines::{MemberLine, read_lines};
+use super::replace::{SERVE, list_of_another, place_of};
+use super::{described, new_identity, text_of};
 use crate::cli::leader::member;
 use crate::cli::provision::{next_steps, write_joining};
 use crate::cli::running::change_in_node;
@@ -11,10 +14,6 @@ use crate::home::{
 };
 use crate::node::ControlRequest;
 use crate::types::MemberId;
-
-use super::lines::{MemberLine, read_lines};
-use super::replace::{SERVE, list_of_another, place_of};
-use super::{described, new_identity, text_of};
 
 /// Add members to the list of this one
 ///

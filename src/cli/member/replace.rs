@@ -1,5 +1,6 @@
 //! `member replace`.
 
+use super::{make_identity, new_identity};
 use crate::cli::leader::member;
 use crate::cli::provision::{Cosigner, check_absent, cosigners, next_steps, write_joining};
 use crate::cli::state::{confirm, now};
@@ -7,8 +8,6 @@ use crate::cli::{Failure, print};
 use crate::config::HostPort;
 use crate::home::Home;
 use crate::types::{Cluster, MemberId, name_members};
-
-use super::{make_identity, new_identity};
 
 const WORD: &str = "replace";
 

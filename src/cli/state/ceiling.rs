@@ -1,12 +1,11 @@
 //! `state ceiling`.
 
-use crate::home::{Home, take_state};
-use crate::types::{ChainId, Height};
-use crate::watermark::{WatermarkFile, peek};
-
 use super::{ASKS_NEXT, HANDED_OVER, height, if_member, key_of, refused, words, writing};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
+use crate::home::{Home, take_state};
+use crate::types::{ChainId, Height};
+use crate::watermark::{WatermarkFile, peek};
 
 /// Set or remove the height above which nothing is signed
 ///

@@ -3,6 +3,10 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::{is_floor, key_of, refused, verifies, words, writing};
+use crate::cli::Failure;
+use crate::cli::address::chain_id;
+use crate::fs::write_new;
 use crate::home::{Home, LoadError, TakenState, take_state};
 use crate::keystore::StoredKeys;
 use crate::node::{MemberDisk, check_lone_disk, has_started_alone, keep_proof, member_disk};
@@ -10,11 +14,6 @@ use crate::privval::sign_bytes;
 use crate::raft::{Settled, settled_in};
 use crate::types::{ChainId, ClusterKey, Hrs, PublicKey, Threshold, name_members};
 use crate::watermark::{Elsewhere, Mark, Record, WatermarkFile, peek, to_cometbft_state};
-
-use super::{is_floor, key_of, refused, verifies, words, writing};
-use crate::cli::Failure;
-use crate::cli::address::chain_id;
-use crate::fs::write_new;
 
 /// Write the watermark as CometBFT's `priv_validator_state.json`
 ///

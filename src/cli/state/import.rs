@@ -3,16 +3,15 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use crate::fs::read_text;
-use crate::home::{Home, TakenState, take_state};
-use crate::types::{ChainId, PublicKey};
-use crate::watermark::{Dialect, Fault, Mark, Record, WatermarkFile, highest, peek, read_state};
-
 use super::{
     ASKS_NEXT, HANDED_OVER, described, if_member, key_of, now, refused, verifies, words, writing,
 };
 use crate::cli::address::chain_id;
 use crate::cli::failure::{Exit, Failure};
+use crate::fs::read_text;
+use crate::home::{Home, TakenState, take_state};
+use crate::types::{ChainId, PublicKey};
+use crate::watermark::{Dialect, Fault, Mark, Record, WatermarkFile, highest, peek, read_state};
 
 /// How to do without a file that is refused.
 const OTHERWISE: &str = "`cosigner state raise --height H` does without the file (`cosigner state init --height H` in a home without \

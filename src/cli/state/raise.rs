@@ -2,19 +2,18 @@
 
 use std::io::{self, IsTerminal as _};
 
-use crate::home::{Home, TakenState, take_state};
-use crate::node::{NodeError, above_lone_writes, check_lone_disk, lone_writes, record_lone_disk};
-use crate::types::{ChainId, Height, KeyId};
-use crate::watermark::{
-    Elsewhere, Fault, FileError, Opened, Record, Stored, WatermarkFile, list, peek,
-};
-
 use super::{
     ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, confirm, height, key_of, now,
     refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
+use crate::home::{Home, TakenState, take_state};
+use crate::node::{NodeError, above_lone_writes, check_lone_disk, lone_writes, record_lone_disk};
+use crate::types::{ChainId, Height, KeyId};
+use crate::watermark::{
+    Elsewhere, Fault, FileError, Opened, Record, Stored, WatermarkFile, list, peek,
+};
 
 /// Raise the watermark, so that nothing at or below a height is signed; repairs a damaged one
 ///

@@ -1,10 +1,9 @@
 //! `state rejoin`.
 
+use super::{confirm, now};
 use crate::cli::Failure;
 use crate::cli::provision::write_empty_state;
 use crate::home::{Home, identity_of};
-
-use super::{confirm, now};
 
 const WORD: &str = "rejoin";
 

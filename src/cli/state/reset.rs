@@ -1,13 +1,12 @@
 //! `state reset`.
 
+use super::{confirm, key_of, now, refused, words};
+use crate::cli::Failure;
+use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::raft::forget_in;
 use crate::types::ChainId;
 use crate::watermark::{WatermarkFile, peek};
-
-use super::{confirm, key_of, now, refused, words};
-use crate::cli::Failure;
-use crate::cli::address::chain_id;
 
 /// Forget what was signed, for a test network that starts again from its first block
 ///

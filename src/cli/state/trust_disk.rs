@@ -1,11 +1,10 @@
 //! `state trust-disk`.
 
+use super::confirm;
+use crate::cli::Failure;
 use crate::home::{Home, TakenState, take_state};
 use crate::node::{MemberDisk, vouch_for_disk};
 use crate::watermark::{FileError, list, peek};
-
-use super::confirm;
-use crate::cli::Failure;
 
 const WORD: &str = "trust";
 

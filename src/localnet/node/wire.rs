@@ -10,13 +10,12 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::time::timeout;
 
+use super::{Fault, READ_WRITE};
 use crate::fs::remove_if_there;
 use crate::privval::noise::{Identity, PeerId, accept};
 use crate::privval::proto::message::Sum;
 use crate::privval::secret_connection::handshake;
 use crate::privval::{MessageReader, proto, write_message};
-
-use super::{Fault, READ_WRITE};
 
 /// Longest reply that CometBFT up to v0.39, v1 and v2 accept, in bytes.
 const MAX_REPLY_BYTES: usize = 10 * 1024;

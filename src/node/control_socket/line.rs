@@ -10,10 +10,10 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::super::certificate_keeper::CertificateChange;
 use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
-use crate::types::{ChainId, MemberId};
+use crate::protocol::Certificates;
+use crate::types::{CertificatePin, ChainId, MemberId};
 
 /// Longest line in bytes, with its line end.
 pub(super) const MOST_BYTES: usize = 4096;
@@ -175,5 +175,29 @@ impl Near {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum CertificateChange {
+    Accept {
+        member: MemberId,
+        certificate: CertificatePin,
+    },
+    /// Accept a member's unused next certificate no more.
+    Cancel {
+        member: MemberId,
+    },
+}
+
+impl CertificateChange {
+    /// Makes the change. Returns whether it makes a difference.
+    pub fn apply(&self, certificates: &mut Certificates) -> Result<bool, String> {
+        let changed = match *self {
+            Self::Accept { member, certificate } => certificates.accept(member, certificate),
+            Self::Cancel { member } => certificates.cancel(member),
+        };
+        changed.map_err(|why| why.to_string())
     }
 }

@@ -9,10 +9,9 @@ use prometheus_client::metrics::MetricType::{self, Counter, Gauge, Histogram};
 use super::{Labels, Metric, Row, Sample, Value};
 use crate::history::InBlock;
 use crate::ops::NotReady;
-use crate::ops::findings::{Finding, Level};
 use crate::ops::log_queue::lost_log_lines;
 use crate::ops::request_stats::{ChainStats, KindStats};
-use crate::ops::status::{ChainStatus, MemberStatus, ValidatorStatus};
+use crate::ops::status::{ChainStatus, Finding, Level, MemberStatus, ValidatorStatus};
 use crate::signing::Misbehaviour;
 use crate::types::ChainId;
 

@@ -1,25 +1,22 @@
 //! Converts protobuf to checked values.
 
-use std::collections::BTreeMap;
-
-use super::encode::check_set_ids;
 use super::extension::{decode_carried, decode_extension, decode_extension_signature};
 use super::fields::{
-    decode as decode_fields, decode_incarnation, decode_signature, decode_timestamp,
+    decode as decode_fields, decode_incarnation, decode_signature, decode_timestamp, key, members,
+    session, text,
 };
+use super::sets::{decode_sets, decode_shares};
 use super::verdict::{decode_denial, decode_failure};
 use super::{
-    MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SIGNERS, MAX_SOFTWARE_BYTES, WireError, array,
-    at_most, pb, raw, recovery,
+    MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SOFTWARE_BYTES, WireError, array, at_most, pb,
+    raw, recovery,
 };
-use crate::frost::{RawCommitment, RawShare};
+use crate::frost::RawCommitment;
 use crate::protocol::{
     Answer, AnswerBody, Approval, ApprovalRequest, Certificates, Declined, Forward, Forwarded,
-    Hello, Message, Part, Report, RequestId, SessionId, SetShare, ShareRequest, Signed, Signer,
-    SigningSet, Verdict,
+    Hello, Message, Part, Report, RequestId, ShareRequest, Signed, Verdict,
 };
-use crate::types::{ChainId, KeyId, MemberId, SetupHash, UnixMillis};
-
+use crate::types::{ChainId, MemberId, SetupHash, UnixMillis};
 use pb::envelope::Body;
 
 pub(super) fn message(body: Body, certificates: &Certificates) -> Result<Message, WireError> {
@@ -69,26 +66,10 @@ pub(super) fn hello(hello: pb::Hello) -> Result<Hello, WireError> {
     })
 }
 
-pub(super) fn text(field: &'static str, limit: usize, text: String) -> Result<String, WireError> {
-    at_most(field, limit, text.len())?;
-    if text.chars().any(char::is_control) {
-        return Err(WireError::ControlCharacter(field));
-    }
-    Ok(text)
-}
-
-pub(super) fn key(bytes: &[u8]) -> Result<KeyId, WireError> {
-    Ok(KeyId::from_bytes(array("key", bytes)?))
-}
-
-pub(super) fn session(bytes: &[u8]) -> Result<SessionId, WireError> {
-    Ok(SessionId(array("session", bytes)?))
-}
-
 fn share_request(request: pb::ShareRequest) -> Result<ShareRequest, WireError> {
-    let mut sets = signing_sets("sets", Part::Vote, request.sets)?;
-    sets.extend(signing_sets("extension sets", Part::Extension, request.extension_sets)?);
-    sets.extend(signing_sets("non-rp sets", Part::NonRp, request.non_rp_sets)?);
+    let mut sets = decode_sets("sets", Part::Vote, request.sets)?;
+    sets.extend(decode_sets("extension sets", Part::Extension, request.extension_sets)?);
+    sets.extend(decode_sets("non-rp sets", Part::NonRp, request.non_rp_sets)?);
     Ok(ShareRequest {
         session: session(&request.session)?,
         chain: ChainId::new(request.chain)?,
@@ -115,55 +96,17 @@ fn approval_request(request: pb::ApprovalRequest) -> Result<ApprovalRequest, Wir
     })
 }
 
-pub(super) fn signing_sets(
-    field: &'static str,
-    part: Part,
-    sets: Vec<pb::SigningSet>,
-) -> Result<Vec<SigningSet>, WireError> {
-    check_set_ids(field, sets.iter().map(|set| set.id))?;
-    sets.into_iter().map(|set| signing_set(set, part)).collect()
-}
-
-fn signing_set(set: pb::SigningSet, part: Part) -> Result<SigningSet, WireError> {
-    let signers = members("signers", set.signers, |signer| {
-        let incarnation = decode_incarnation(signer.incarnation)?;
-        let commitment = RawCommitment(array("commitment", &signer.commitment)?);
-        Ok((signer.member, Signer { incarnation, commitment }))
-    })?;
-    Ok(SigningSet { id: set.id, part, signers })
-}
-
-/// Decodes a list with an entry for each of some members, one at least.
-fn members<E, T>(
-    field: &'static str,
-    entries: Vec<E>,
-    decode: impl Fn(E) -> Result<(u32, T), WireError>,
-) -> Result<BTreeMap<MemberId, T>, WireError> {
-    at_most(field, MAX_SIGNERS, entries.len())?;
-    if entries.is_empty() {
-        return Err(WireError::Empty(field));
-    }
-    let mut members = BTreeMap::new();
-    for entry in entries {
-        let (id, value) = decode(entry)?;
-        if members.insert(MemberId::new(id.into())?, value).is_some() {
-            return Err(WireError::Duplicate { field, id });
-        }
-    }
-    Ok(members)
-}
-
 fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
     at_most("answered sets", 3 * MAX_SETS, answer.sets.len())?;
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
         pb::answer::Body::Shares(message) => {
-            let mut shares = set_shares("shares", Part::Vote, &message.shares)?;
-            shares.extend(set_shares(
+            let mut shares = decode_shares("shares", Part::Vote, &message.shares)?;
+            shares.extend(decode_shares(
                 "extension shares",
                 Part::Extension,
                 &message.extension_shares,
             )?);
-            shares.extend(set_shares("non-rp shares", Part::NonRp, &message.non_rp_shares)?);
+            shares.extend(decode_shares("non-rp shares", Part::NonRp, &message.non_rp_shares)?);
             AnswerBody::Shares(shares)
         }
         pb::answer::Body::Approval(message) => AnswerBody::Approval(Approval {
@@ -175,18 +118,6 @@ fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
         pb::answer::Body::Failed(value) => AnswerBody::Failed(decode_failure(value)?),
     };
     Ok(Answer { session: session(&answer.session)?, sets: answer.sets, body })
-}
-
-pub(super) fn set_shares(
-    field: &'static str,
-    part: Part,
-    shares: &[pb::SetShare],
-) -> Result<Vec<SetShare>, WireError> {
-    check_set_ids(field, shares.iter().map(|share| share.set))?;
-    let checked = |share: &pb::SetShare| {
-        Ok(SetShare { set: share.set, part, share: RawShare(array("share", &share.share)?) })
-    };
-    shares.iter().map(checked).collect()
 }
 
 fn commitments(pairs: &[u8]) -> Result<Vec<RawCommitment>, WireError> {

@@ -1,11 +1,10 @@
 //! Converts checked values to protobuf.
 
-use std::collections::BTreeSet;
-
 use super::extension::{encode_carried, encode_extension, encode_extension_signature};
 use super::fields::{
     encode as encode_fields, encode_incarnation, encode_signature, encode_timestamp,
 };
+use super::sets::{encode_sets, encode_shares};
 use super::verdict::{encode_denial, encode_failure};
 use super::{
     MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SIGNERS, MAX_SOFTWARE_BYTES, WireError,
@@ -14,9 +13,8 @@ use super::{
 use crate::frost::RawCommitment;
 use crate::protocol::{
     Answer, AnswerBody, ApprovalRequest, Declined, Forward, Forwarded, Hello, Message, Part,
-    Report, SetShare, ShareRequest, Signed, SigningSet, Verdict,
+    Report, ShareRequest, Signed, Verdict,
 };
-
 use crate::types::printable;
 use pb::envelope::Body;
 
@@ -70,10 +68,10 @@ fn share_request(request: ShareRequest) -> Result<pb::ShareRequest, WireError> {
         key: request.key.as_bytes().to_vec(),
         setup: request.setup.0.to_vec(),
         fields: Some(encode_fields(request.fields)),
-        sets: signing_sets("sets", Part::Vote, &request.sets)?,
+        sets: encode_sets("sets", Part::Vote, &request.sets)?,
         extension: request.extension.map(encode_carried).transpose()?,
-        extension_sets: signing_sets("extension sets", Part::Extension, &request.sets)?,
-        non_rp_sets: signing_sets("non-rp sets", Part::NonRp, &request.sets)?,
+        extension_sets: encode_sets("extension sets", Part::Extension, &request.sets)?,
+        non_rp_sets: encode_sets("non-rp sets", Part::NonRp, &request.sets)?,
     })
 }
 
@@ -94,37 +92,13 @@ fn approval_request(request: ApprovalRequest) -> Result<pb::ApprovalRequest, Wir
     })
 }
 
-/// On the wire each part has a list of its own.
-pub(super) fn signing_sets(
-    field: &'static str,
-    part: Part,
-    sets: &[SigningSet],
-) -> Result<Vec<pb::SigningSet>, WireError> {
-    let sets = sets.iter().filter(|set| set.part == part);
-    check_set_ids(field, sets.clone().map(|set| set.id))?;
-    sets.map(signing_set).collect()
-}
-
-fn signing_set(set: &SigningSet) -> Result<pb::SigningSet, WireError> {
-    at_most("signers", MAX_SIGNERS, set.signers.len())?;
-    if set.signers.is_empty() {
-        return Err(WireError::Empty("signers"));
-    }
-    let signers = set.signers.iter().map(|(member, signer)| pb::Signer {
-        member: u32::from(member.get()),
-        incarnation: Some(encode_incarnation(signer.incarnation)),
-        commitment: signer.commitment.0.to_vec(),
-    });
-    Ok(pb::SigningSet { id: set.id, signers: signers.collect() })
-}
-
 fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
     at_most("answered sets", 3 * MAX_SETS, answer.sets.len())?;
     let body = match answer.body {
         AnswerBody::Shares(shares) => pb::answer::Body::Shares(pb::Shares {
-            shares: set_shares("shares", Part::Vote, &shares)?,
-            extension_shares: set_shares("extension shares", Part::Extension, &shares)?,
-            non_rp_shares: set_shares("non-rp shares", Part::NonRp, &shares)?,
+            shares: encode_shares("shares", Part::Vote, &shares)?,
+            extension_shares: encode_shares("extension shares", Part::Extension, &shares)?,
+            non_rp_shares: encode_shares("non-rp shares", Part::NonRp, &shares)?,
         }),
         AnswerBody::Approval(approval) => pb::answer::Body::Approval(pb::Approval {
             coordinator: u32::from(approval.coordinator.get()),
@@ -135,32 +109,6 @@ fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
         AnswerBody::Failed(failure) => pb::answer::Body::Failed(encode_failure(failure)),
     };
     Ok(pb::Answer { session: answer.session.0.to_vec(), sets: answer.sets, body: Some(body) })
-}
-
-pub(super) fn set_shares(
-    field: &'static str,
-    part: Part,
-    shares: &[SetShare],
-) -> Result<Vec<pb::SetShare>, WireError> {
-    let shares = shares.iter().filter(|share| share.part == part);
-    check_set_ids(field, shares.clone().map(|share| share.set))?;
-    let encoded = |share: &SetShare| pb::SetShare { set: share.set, share: share.share.0.to_vec() };
-    Ok(shares.map(encoded).collect())
-}
-
-/// Refuses a list that has too many signing sets, or names one twice.
-pub(super) fn check_set_ids(
-    field: &'static str,
-    ids: impl Iterator<Item = u32> + Clone,
-) -> Result<(), WireError> {
-    at_most(field, MAX_SETS, ids.clone().count())?;
-    let mut seen = BTreeSet::new();
-    for id in ids {
-        if !seen.insert(id) {
-            return Err(WireError::Duplicate { field, id });
-        }
-    }
-    Ok(())
 }
 
 fn commitments(commitments: &[RawCommitment]) -> Result<pb::Commitments, WireError> {

@@ -4,7 +4,6 @@ use super::fields::{decode_signature, encode_signature};
 use super::{WireError, array, at_most, pb};
 use crate::privval::{Extension, ExtensionSignature, MAX_EXTENSION_BYTES};
 use crate::protocol::Carried;
-
 use pb::carried::Form;
 
 pub(super) fn encode_extension(extension: Extension) -> Result<pb::Extension, WireError> {

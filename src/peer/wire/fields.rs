@@ -1,8 +1,13 @@
 //! Converts the fields of votes and proposals.
 
+use super::MAX_SIGNERS;
 use super::{MAX_SIGNATURE_BYTES, WireError, array, at_most, pb};
 use crate::privval::{BlockId, Fields, Proposal, Vote, VoteKind};
+use crate::protocol::SessionId;
+use crate::types::KeyId;
+use crate::types::MemberId;
 use crate::types::{Algorithm, Height, Hrs, Incarnation, Round, Signature, Step, Timestamp};
+use std::collections::BTreeMap;
 
 pub(super) fn encode(fields: Fields) -> pb::Fields {
     let kind = match fields {
@@ -130,4 +135,40 @@ pub(super) fn decode_signature(signature: pb::Signature) -> Result<Signature, Wi
         }
     };
     Ok(Signature::new(algorithm, signature.bytes))
+}
+
+pub(super) fn key(bytes: &[u8]) -> Result<KeyId, WireError> {
+    Ok(KeyId::from_bytes(array("key", bytes)?))
+}
+
+pub(super) fn session(bytes: &[u8]) -> Result<SessionId, WireError> {
+    Ok(SessionId(array("session", bytes)?))
+}
+
+pub(super) fn text(field: &'static str, limit: usize, text: String) -> Result<String, WireError> {
+    at_most(field, limit, text.len())?;
+    if text.chars().any(char::is_control) {
+        return Err(WireError::ControlCharacter(field));
+    }
+    Ok(text)
+}
+
+/// Decodes a list with an entry for each of some members, one at least.
+pub(super) fn members<E, T>(
+    field: &'static str,
+    entries: Vec<E>,
+    decode: impl Fn(E) -> Result<(u32, T), WireError>,
+) -> Result<BTreeMap<MemberId, T>, WireError> {
+    at_most(field, MAX_SIGNERS, entries.len())?;
+    if entries.is_empty() {
+        return Err(WireError::Empty(field));
+    }
+    let mut members = BTreeMap::new();
+    for entry in entries {
+        let (id, value) = decode(entry)?;
+        if members.insert(MemberId::new(id.into())?, value).is_some() {
+            return Err(WireError::Duplicate { field, id });
+        }
+    }
+    Ok(members)
 }

@@ -1,13 +1,12 @@
 //! Converts share requests for raw bytes, and their answers.
 
-use super::decode::{key, session, set_shares as decode_shares, signing_sets as decode_sets, text};
-use super::encode::{set_shares as encode_shares, signing_sets as encode_sets};
+use super::fields::{key, session, text};
+use super::sets::{decode_sets, decode_shares, encode_sets, encode_shares};
 use super::verdict::{decode_failure, encode_failure};
 use super::{MAX_REASON_BYTES, MAX_SETS, WireError, array, at_most, pb};
 use crate::privval::{MAX_RAW_BYTES, RawMessage};
 use crate::protocol::{Part, RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{ChainId, SetupHash, printable};
-
 use pb::raw_answer::Body;
 use pb::raw_share_request::Message;
 

@@ -4,23 +4,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::decode::key;
 use super::fields::{
     decode as decode_fields, decode_hrs, decode_incarnation, encode as encode_fields, encode_hrs,
-    encode_incarnation,
+    encode_incarnation, key,
 };
 use super::{
     MAX_INCARNATION_SIGNATURE_BYTES, MAX_KNOWN_WATERMARKS, MAX_SIGNERS, WireError, at_most, pb,
 };
 use crate::protocol::{
-    Certificates, KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, Standing,
-};
-use crate::protocol::{
-    MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError, UncheckedIncarnation,
+    Certificates, KnownSigners, KnownWatermark, MAX_CERTIFICATE_BYTES, RecoveryAnswer,
+    RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing, UncheckedIncarnation,
 };
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
 use crate::watermark::{Elsewhere, Mark};
-
 use pb::known_watermark::Mark as Wire;
 use pb::recovery_answer::Body;
 

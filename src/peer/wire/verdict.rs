@@ -5,7 +5,6 @@ use super::{WireError, pb};
 use crate::protocol::Failure;
 use crate::types::{Height, Round, Step};
 use crate::watermark::Denial;
-
 use pb::denial::Reason;
 
 pub(super) fn encode_denial(denial: Denial) -> pb::Denial {

@@ -8,9 +8,9 @@ use tokio::time::{Instant, sleep_until, timeout};
 use tracing::warn;
 
 use super::{Shared, stopped};
-use crate::raft::network::{CallError, RaftReply, Request};
+use crate::raft::network::{CallError, RaftReply};
 use crate::raft::successor::{candidates, missing_entries};
-use crate::raft::types::Vote;
+use crate::raft::types::{Request, Vote};
 use crate::raft::{Raft, RaftError, RaftId};
 use crate::types::MemberId;
 

@@ -2,9 +2,8 @@
 
 use std::collections::{HashSet, VecDeque};
 
-use cosigner_core::participant::POOL_TARGET;
-
 use crate::frost::{NonceCommitment, RawCommitment};
+use cosigner_core::participant::POOL_TARGET;
 
 /// Most commitments kept of one peer. Further ones are dropped.
 const MOST_COMMITMENTS: usize = 4 * POOL_TARGET;

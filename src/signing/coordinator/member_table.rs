@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use super::commitments::{Commitments, Decoded, Seen};
-use super::open_sets::Round;
 use crate::backoff::{Backoff, Pauses};
 use crate::frost::{NonceCommitment, RawCommitment};
-use crate::protocol::{Misbehaviour, Signer, SigningSet};
+use crate::protocol::Misbehaviour;
 use crate::signing::latency_estimator::LatencyEstimator;
 use crate::types::{Incarnation, MemberId};
 
@@ -350,20 +349,6 @@ impl MemberTable {
             if members.iter().all(|&member| self.make_ready(member, spent, now)) {
                 return Some(members);
             }
-        }
-    }
-
-    /// The signing set of a round for the request, with the present incarnation of each
-    /// member.
-    pub(crate) fn signing_set(&self, round: &Round) -> SigningSet {
-        let signer = |(&member, commitment): (&MemberId, &NonceCommitment)| {
-            let incarnation = self.incarnation(member)?;
-            Some((member, Signer { incarnation, commitment: commitment.raw() }))
-        };
-        SigningSet {
-            id: round.id,
-            part: round.part,
-            signers: round.commitments.iter().filter_map(signer).collect(),
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Instant;
 
 use super::member_table::{MemberTable, Wanted};
 use crate::frost::{FrostError, NonceCommitment, RawCommitment, RawShare, SigningPackage};
-use crate::protocol::Part;
+use crate::protocol::{Part, Signer, SigningSet};
 use crate::types::MemberId;
 use cosigner_core::key::ChainKey;
 
@@ -204,6 +204,22 @@ impl Round {
         match self.package.take() {
             Some(package) => Ok(package),
             None => key.package(&self.commitments, &message().ok_or(FrostError::NoSigners)?),
+        }
+    }
+}
+
+impl Round {
+    /// The signing set of a round for the request, with the present incarnation of each
+    /// member.
+    pub(crate) fn signing_set(&self, table: &MemberTable) -> SigningSet {
+        let signer = |(&member, commitment): (&MemberId, &NonceCommitment)| {
+            let incarnation = table.incarnation(member)?;
+            Some((member, Signer { incarnation, commitment: commitment.raw() }))
+        };
+        SigningSet {
+            id: self.id,
+            part: self.part,
+            signers: self.commitments.iter().filter_map(signer).collect(),
         }
     }
 }

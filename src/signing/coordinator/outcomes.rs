@@ -6,7 +6,7 @@ use super::chain_queue::ChainQueue;
 use super::signing_session::{SigningRequest, SigningSession};
 use super::{Action, Coordinator, Origin, Present, find};
 use crate::protocol::{Misbehaviour, Outcome, SessionId, Signed, Verdict};
-use crate::signing::engine::Effect;
+use crate::signing::engine::io::Effect;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::verified;
 use crate::types::{ChainId, MemberId};

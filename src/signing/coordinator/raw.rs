@@ -17,7 +17,7 @@ use crate::protocol::{
     Failure, Message, Misbehaviour, Part, RawAnswer, RawAnswerBody, RawShareRequest, SessionId,
     SigningSet,
 };
-use crate::signing::engine::Effect;
+use crate::signing::engine::io::Effect;
 use crate::types::{Line, LineLimit, MemberId, Signature};
 use cosigner_core::participant::POOL_TARGET;
 
@@ -344,7 +344,7 @@ fn open(
     let index = session.sets.open(member_table, &wanted, vec![Part::Vote], now)?;
     session.trace.sets = session.trace.sets.saturating_add(1);
     let round = session.sets.get(index)?.rounds.first()?;
-    Some(member_table.signing_set(round))
+    Some(round.signing_set(member_table))
 }
 
 fn no_answer(session: &RawSigningSession) -> String {

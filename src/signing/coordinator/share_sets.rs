@@ -8,7 +8,7 @@ use super::signing_session::{SigningSession, allowance, measures_latency};
 use super::{Action, Coordinator, NEED_COMMITMENTS, Present, find};
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{Message, Misbehaviour, SessionId, ShareRequest};
-use crate::signing::engine::Effect;
+use crate::signing::engine::io::Effect;
 use crate::signing::latency_estimator::LONGEST_TIMEOUT;
 use crate::signing::task::{Packages, Task};
 use crate::types::{ChainId, MemberId};
@@ -282,7 +282,7 @@ fn share_requests(
             setup: session.key.setup,
             fields: session.fields.clone(),
             extension,
-            sets: rounds.map(|round| member_table.signing_set(round)).collect(),
+            sets: rounds.map(|round| round.signing_set(member_table)).collect(),
         };
         (member, request)
     };

@@ -1,6 +1,5 @@
 //! One signing session: one request, what is signed for it, and who cannot help.
 
-use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,10 +8,11 @@ use super::open_sets::OpenSets;
 use super::{Content, Origin};
 use crate::backend::ApprovalSet;
 use crate::frost::{RawShare, SigningPackage};
-use crate::privval::{Extension, ExtensionSignature, Fields, sign_bytes};
+use crate::privval::{Extension, ExtensionSignature, Fields};
 use crate::protocol::{Carried, Part, SessionId};
 use crate::signing::request_trace::{RequestTrace, TracedAnswer};
-use crate::types::{ChainId, MemberId, Signature};
+use crate::signing::verified::message_of;
+use crate::types::{MemberId, Signature};
 use crate::watermark::Denial;
 use cosigner_core::key::ChainKey;
 use cosigner_core::verified::Verified;
@@ -304,20 +304,6 @@ impl SigningSession {
         }
         added.err().map(|error| error.culprits().clone()).unwrap_or_default()
     }
-}
-
-/// The bytes to sign for a part. `None` if there is no such part.
-pub(crate) fn message_of<'e>(
-    part: Part,
-    chain: &ChainId,
-    fields: &Fields,
-    extension: Option<&'e Extension>,
-) -> Option<Cow<'e, [u8]>> {
-    Some(match part {
-        Part::Vote => Cow::Owned(sign_bytes(chain, fields)),
-        Part::Extension => Cow::Owned(extension?.sign_bytes(chain, fields.hrs())),
-        Part::NonRp => Cow::Borrowed(extension?.non_rp()?),
-    })
 }
 
 impl OpenApprovals {

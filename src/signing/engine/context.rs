@@ -17,9 +17,7 @@ use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
 use crate::watermark::{Mark, Record};
 use cosigner_core::key::ChainKey;
-use cosigner_core::participant::Participant;
-use cosigner_core::participant::RawReadyResponse;
-use cosigner_core::participant::{Caller, ReadyResponse};
+use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyResponse};
 
 /// Why a member cannot sign whose shares were renewed without it, as after a restore of its `keys/`.
 const FORMER_SHARE: &str =

@@ -11,7 +11,6 @@ use crate::privval::{Extension, Fields, RawAllowed, RawMessage};
 use crate::protocol::{LinkId, Message, Misbehaviour, SignedIncarnation, Verdict};
 use crate::raft::Settled;
 use crate::signing::coordinator::raw_session::RawReply;
-use crate::signing::recovery::RecoverySnapshot;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Signature, Threshold};
@@ -355,4 +354,15 @@ impl Input {
         };
         extension.filter(|extension| extension.is_long())
     }
+}
+
+/// What `/status` and `/readyz` show of an unfinished state recovery.
+#[derive(Clone, Debug, Default)]
+pub struct RecoverySnapshot {
+    pub needed: usize,
+    pub counted: BTreeSet<MemberId>,
+    /// Members whose answer is missing or does not count, with the reason.
+    pub missing: BTreeMap<MemberId, Option<String>>,
+    /// A write has failed, so this process can never prove its disk.
+    pub failed: bool,
 }

@@ -8,8 +8,7 @@ use tracing::error;
 use super::context::Context;
 use crate::frost::{NonceCommitment, RawCommitment};
 use crate::protocol::{LinkId, Message};
-use cosigner_core::participant::Caller;
-use cosigner_core::participant::POOL_TARGET;
+use cosigner_core::participant::{Caller, POOL_TARGET};
 
 /// Commitments sent to a coordinator in one message while there is time. A pool that lacks fewer is
 /// full enough.

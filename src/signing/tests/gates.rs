@@ -2,8 +2,6 @@
 
 use std::time::Duration;
 
-use cosigner_core::key::ChainKey;
-
 use super::cluster::{Cluster, chain, id, incarnation, precommit, prevote, proposal};
 use crate::privval::{Extension, ExtensionSignature, Fields, extension_sign_bytes, sign_bytes};
 use crate::protocol::{AnswerBody, Carried, Failure, Message, Part, ShareRequest, Signed};
@@ -12,6 +10,7 @@ use crate::signing::coordinator::chain_queue::ChainQueue;
 use crate::signing::{Input, Verdict};
 use crate::types::{Algorithm, Height, MemberId, Signature};
 use crate::watermark::Denial;
+use cosigner_core::key::ChainKey;
 use cosigner_core::verified::Verified;
 
 fn forged() -> Signature {

@@ -1,0 +1,83 @@
+//! The watermark files of a home as a start finds them, also those of chains that it does not serve.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use tracing::{info, warn};
+
+use super::clock::wall;
+use crate::home::LoadedChain;
+use crate::signing::UnconfiguredChain;
+use crate::types::{ChainId, KeyId};
+use crate::watermark::{self, Elsewhere, WatermarkFile};
+use cosigner_core::state_current::INCARNATIONS;
+
+/// The watermark files of a home, by name.
+pub(super) struct Files {
+    whole: Vec<watermark::Stored>,
+    /// Whether some file cannot be read.
+    pub(super) has_damaged: bool,
+}
+
+impl Files {
+    pub(super) fn read(dir: &Path) -> Result<Self, watermark::FileError> {
+        let (whole, damaged): (Vec<_>, Vec<_>) =
+            watermark::list(dir)?.into_iter().partition(Result::is_ok);
+        let has_damaged = !damaged.is_empty();
+        for why in damaged.into_iter().filter_map(Result::err) {
+            warn!(%why, "a watermark file cannot be read");
+        }
+        Ok(Self { whole: whole.into_iter().filter_map(Result::ok).collect(), has_damaged })
+    }
+
+    /// The sequence number of each file and of the incarnation records.
+    pub(super) fn sequences(&self, incarnations: u64) -> BTreeMap<String, u64> {
+        let files =
+            self.whole.iter().map(|file| (watermark::file_name(&file.chain, &file.key), file.seq));
+        files.chain([(INCARNATIONS.to_owned(), incarnations)]).collect()
+    }
+
+    pub(super) fn unconfigured_chains(
+        self,
+        chains: &BTreeMap<ChainId, LoadedChain>,
+    ) -> Vec<UnconfiguredChain> {
+        let configured = |file: &watermark::Stored| {
+            chains.get(&file.chain).is_some_and(|chain| chain.public_key.id() == file.key)
+        };
+        let unconfigured_chains = self.whole.into_iter().filter(|file| !configured(file));
+        unconfigured_chains
+            .map(|watermark::Stored { chain, key, record, .. }| UnconfiguredChain {
+                chain,
+                key,
+                record,
+            })
+            .collect()
+    }
+}
+
+/// Chains that were ever served, and are not in the settings any more, count as handed over to another signer: they sign again
+/// only after somebody has told what was signed since. `older` are files that have gone back in time, and have to look like it.
+pub(super) fn hand_over(
+    watermarks: &Path,
+    unserved: &BTreeSet<(ChainId, KeyId)>,
+    files: &mut [UnconfiguredChain],
+    older: &BTreeSet<String>,
+) -> Result<(), watermark::FileError> {
+    let is_unserved =
+        |file: &&mut UnconfiguredChain| unserved.contains(&(file.chain.clone(), file.key));
+    for file in
+        files.iter_mut().filter(is_unserved).filter(|file| file.record.elsewhere().is_none())
+    {
+        info!(chain = %file.chain, "not in cosigner.toml: counts as handed over to another signer");
+        let read = WatermarkFile::read(watermarks, &file.chain, &file.key)?;
+        // Above every copy of this file from before.
+        let begun = match older.contains(&watermark::file_name(&file.chain, &file.key)) {
+            true => read.begin(),
+            false => read.begin_after(wall()),
+        };
+        let (mut open, ..) = begun?;
+        open.set_elsewhere(Some(Elsewhere::LeftOut))?;
+        file.record = file.record.clone().with_elsewhere(Some(Elsewhere::LeftOut));
+    }
+    Ok(())
+}

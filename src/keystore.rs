@@ -7,7 +7,6 @@
 //! All of it can be encrypted, with a secret that is not on the same disk.
 
 mod cipher;
-mod error;
 mod generations;
 mod record;
 mod records;
@@ -21,16 +20,15 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use crate::frost::SigningShare;
-use crate::store::Batch;
+use crate::store::{Batch, StoreError};
 use crate::types::{
     ChainId, Cluster, ClusterKey, MemberId, PublicKey, SetupHash, Threshold, name_members,
 };
-
-pub use cipher::SecretKind;
-pub use error::KeystoreError;
-pub use generations::HeldGeneration;
 use record::SealedMembers;
 use records::Records;
+
+pub use cipher::SecretKind;
+pub use generations::HeldGeneration;
 pub use rewrite::remove_former;
 #[cfg(fuzzing)]
 #[doc(hidden)]
@@ -345,3 +343,35 @@ impl std::fmt::Debug for HeldShare {
 
 #[cfg(test)]
 mod tests;
+
+/// Why `keys/` was not made, or nothing in it may be used. All but [`KeystoreError::Secret`] are about safety: exit
+/// code 3.
+#[derive(Debug, thiserror::Error)]
+pub enum KeystoreError {
+    #[error(transparent)]
+    Store(#[from] StoreError),
+    #[error("{path}: {source}{}", restore(source), path = path.display())]
+    Open { path: PathBuf, source: StoreError },
+    #[error(
+        "{path} is encrypted with another secret than the one given. Put the right one back; to change the secret, run \
+         `cosigner keys encrypt --old-secret …`. Without its secret the share in it is lost", path = .0.display()
+    )]
+    WrongSecret(PathBuf),
+    /// A secret that cannot be used: it is too short, say.
+    #[error("{0}")]
+    Secret(String),
+    /// Something in it is missing or damaged, or does not belong to this member or member list.
+    #[error("{0}")]
+    Unfit(String),
+}
+
+const fn restore(source: &StoreError) -> &'static str {
+    match source {
+        StoreError::InUse { .. }
+        | StoreError::LooseMode { .. }
+        | StoreError::Io { .. }
+        | StoreError::Refused { .. }
+        | StoreError::Full { .. } => "",
+        _ => "; bring keys/ (never state/) back from its backup",
+    }
+}

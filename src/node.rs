@@ -57,6 +57,5 @@ pub use lone_disk::{
     above_lone_writes, check_disk_of, check_lone_disk, has_started_alone, leave_out_all,
     lone_writes, note_older_disk, record_lone_disk, renew_lone_disk,
 };
-pub use lost_writes::LostWrites;
 pub use member_disk::{MemberDisk, keep_proof, member_disk, vouch_for_disk};
 pub use start::run;

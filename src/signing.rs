@@ -9,7 +9,7 @@
 //! - [`coordinator`](Coordinator): the leader's side. It orders requests, chooses signing sets and
 //!   aggregates shares. For a whole key it collects approvals.
 //! - `raw`: signatures over raw bytes that cannot be a vote. They take a path of their own.
-//! - [`route`]: which member coordinates a request.
+//! - `requests`: a validator's request until it is answered, and which member coordinates it.
 //! - [`Engine`]: one node's participant and coordinator, and the messages between them and others.
 
 mod coordinator;
@@ -29,11 +29,9 @@ pub use cosigner_core::key::{ChainKey, ChainKeyError, WholeKeyInfo};
 pub use cosigner_core::participant::{Participant, Starting};
 pub use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 pub use cosigner_core::state_current::{DiskAtStart, Holders, Start, StateCurrent};
-pub use engine::hindrance::Hindrance;
-pub use engine::io::RecoverySnapshot;
 pub use engine::{
-    Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot, Replica,
-    Snapshot,
+    Cause, ChainSnapshot, Conclusion, Effect, Engine, EngineOptions, Input, PeerSnapshot,
+    RecoverySnapshot, Replica, Snapshot,
 };
 pub use request_trace::{RequestTrace, TracedAnswer};
 pub use requests::KEEP_OPEN;

@@ -107,63 +107,6 @@ impl OpenError {
     }
 }
 
-#[cfg(test)]
-mod known_tests {
-    use std::fs;
-    use std::os::unix::fs::PermissionsExt as _;
-
-    use super::*;
-    use crate::backend::tests_support::{approval, comet_key_file};
-    use crate::backend::{FileSource, Permit};
-    use crate::types::Algorithm;
-
-    #[test]
-    fn a_key_file_that_is_missing_is_found_when_it_comes_if_the_key_is_known() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("key.json");
-        let (text, public_key) = comet_key_file(Algorithm::Secp256k1, 7);
-        let algorithm = Algorithm::Secp256k1;
-        let source = Source::File(FileSource { algorithm, path: path.clone() });
-        let put = |text: &str, mode| {
-            fs::write(&path, text).unwrap();
-            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
-        };
-        let mut backends = Backends::default();
-        assert!(matches!(backends.open(&source, None), Err(OpenError::File(_))));
-        let mut key = backends.open_known(&source, &public_key).unwrap();
-        assert_eq!(*key.public_key(), public_key);
-        assert_eq!(key.health().unwrap_err().word(), "not_found");
-        let approved = || approval(&public_key, 5, None).0;
-        assert_eq!(key.sign(Permit::Approved(approved())).unwrap_err().word(), "not_found");
-        // Half of it, one that others can read, and another one: each is named, none is used.
-        put(text.split_at(40).0, 0o600);
-        assert_eq!(key.health().unwrap_err().word(), "unfit");
-        put(&text, 0o644);
-        assert!(key.health().unwrap_err().to_string().contains("chmod 0600"));
-        put(&comet_key_file(Algorithm::Secp256k1, 8).0, 0o600);
-        assert_eq!(key.health().unwrap_err().word(), "wrong_key");
-        put(&text, 0o600);
-        key.health().unwrap();
-        key.sign(Permit::Approved(approved())).unwrap();
-        // In memory now.
-        fs::remove_file(&path).unwrap();
-        key.health().unwrap();
-    }
-
-    #[test]
-    fn another_key_in_a_file_that_is_there_is_refused_at_once() {
-        let home = tempfile::tempdir().unwrap();
-        let path = home.path().join("key.json");
-        let algorithm = Algorithm::MlDsa65;
-        fs::write(&path, comet_key_file(algorithm, 7).0).unwrap();
-        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
-        let other = comet_key_file(algorithm, 8).1;
-        let source = Source::File(FileSource { algorithm, path });
-        let refused = Backends::default().open_known(&source, &other).err().unwrap();
-        assert!(matches!(refused, OpenError::File(FileKeyError::WrongKey { .. })));
-    }
-}
-
 #[cfg(all(test, not(feature = "pkcs11")))]
 mod tests {
     use super::*;
@@ -229,5 +172,62 @@ impl WholeKey for LazyKey {
 
     fn health(&mut self) -> Result<(), KeyFault> {
         self.opened()?.health()
+    }
+}
+
+#[cfg(test)]
+mod known_tests {
+    use std::fs;
+    use std::os::unix::fs::PermissionsExt as _;
+
+    use super::*;
+    use crate::backend::tests_support::{approval, comet_key_file};
+    use crate::backend::{FileSource, Permit};
+    use crate::types::Algorithm;
+
+    #[test]
+    fn a_key_file_that_is_missing_is_found_when_it_comes_if_the_key_is_known() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("key.json");
+        let (text, public_key) = comet_key_file(Algorithm::Secp256k1, 7);
+        let algorithm = Algorithm::Secp256k1;
+        let source = Source::File(FileSource { algorithm, path: path.clone() });
+        let put = |text: &str, mode| {
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
+        };
+        let mut backends = Backends::default();
+        assert!(matches!(backends.open(&source, None), Err(OpenError::File(_))));
+        let mut key = backends.open_known(&source, &public_key).unwrap();
+        assert_eq!(*key.public_key(), public_key);
+        assert_eq!(key.health().unwrap_err().word(), "not_found");
+        let approved = || approval(&public_key, 5, None).0;
+        assert_eq!(key.sign(Permit::Approved(approved())).unwrap_err().word(), "not_found");
+        // Half of it, one that others can read, and another one: each is named, none is used.
+        put(text.split_at(40).0, 0o600);
+        assert_eq!(key.health().unwrap_err().word(), "unfit");
+        put(&text, 0o644);
+        assert!(key.health().unwrap_err().to_string().contains("chmod 0600"));
+        put(&comet_key_file(Algorithm::Secp256k1, 8).0, 0o600);
+        assert_eq!(key.health().unwrap_err().word(), "wrong_key");
+        put(&text, 0o600);
+        key.health().unwrap();
+        key.sign(Permit::Approved(approved())).unwrap();
+        // In memory now.
+        fs::remove_file(&path).unwrap();
+        key.health().unwrap();
+    }
+
+    #[test]
+    fn another_key_in_a_file_that_is_there_is_refused_at_once() {
+        let home = tempfile::tempdir().unwrap();
+        let path = home.path().join("key.json");
+        let algorithm = Algorithm::MlDsa65;
+        fs::write(&path, comet_key_file(algorithm, 7).0).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
+        let other = comet_key_file(algorithm, 8).1;
+        let source = Source::File(FileSource { algorithm, path });
+        let refused = Backends::default().open_known(&source, &other).err().unwrap();
+        assert!(matches!(refused, OpenError::File(FileKeyError::WrongKey { .. })));
     }
 }

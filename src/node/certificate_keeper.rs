@@ -76,6 +76,7 @@ mod tests {
     use super::super::startup_check::tests::membership;
     use super::*;
     use crate::home::read_certificates;
+    use crate::types::{CertificatePin, MemberId};
 
     #[tokio::test]
     async fn what_a_command_or_a_renewed_member_changes_is_stored() {

@@ -31,11 +31,16 @@ pub(super) struct EngineParts {
     pub(super) events: UnboundedReceiver<Event>,
     /// The other members; `None` for a node alone.
     pub(super) network: Option<Network>,
+    pub(super) dialling: Dialling,
+    pub(super) stop: watch::Receiver<bool>,
+}
+
+/// What the connections to the validators need.
+pub(super) struct Dialling {
     pub(super) validators: Vec<ValidatorSettings>,
     pub(super) noise_identity: Option<Arc<Identity>>,
     pub(super) signer: Signer,
     pub(super) control: Control,
-    pub(super) stop: watch::Receiver<bool>,
 }
 
 pub(super) struct Network {
@@ -58,9 +63,10 @@ pub(super) fn spawn_signing(
     Ok((spawned.map_err(NodeError::System)?, ended))
 }
 
-async fn sign(parts: EngineParts) -> Option<Ending> {
-    let EngineParts { thread, events, network, validators, noise_identity, signer, control, stop } =
-        parts;
+async fn sign(
+    EngineParts { thread, events, network, dialling, stop }: EngineParts,
+) -> Option<Ending> {
+    let Dialling { validators, noise_identity, signer, control } = dialling;
     let (peer_events, peer_queue) = unbounded_channel();
     let mut services = JoinSet::new();
     if let Some(network) = network

@@ -41,7 +41,7 @@ use super::service::RunningService;
 use super::share_answers::ShareCalls;
 use super::share_calls::OtherMembers;
 use super::share_maker::{HomeVault, ShareMaker, others_of};
-use super::signing_thread::{EngineParts, Network, Signer, spawn_signing, stopped};
+use super::signing_thread::{Dialling, EngineParts, Network, Signer, spawn_signing, stopped};
 use super::startup_check::{Found, next_incarnation};
 use super::status_source::{Observed, StatusSource};
 use super::unserved_key::unserved_key;
@@ -224,9 +224,7 @@ impl Node {
         // Build the engine and the thread that carries out its effects.
         place.options.chains = parts.starting;
         let engine = Engine::new(place.options, SysRng, Instant::now(), wall());
-        let stats = RequestStats::new(parts.facts.keys(), &Denial::REASONS);
-        let newest = newest_signature(raft.clone(), &parts.facts);
-        let deferred_work = DeferredWork::new(raft_commands, stats, history, newest);
+        let deferred_work = deferred_work(raft_commands, history, &raft, &parts.facts);
         let compute = Compute::start(events.clone()).map_err(NodeError::System)?;
         let threads = Threads { writers: parts.writers, keys: parts.keys, compute, incarnations };
         let thread = EngineThread::new(engine, threads, deferred_work, control.clone());
@@ -235,16 +233,10 @@ impl Node {
         let peer_id = noise_identity.as_ref().map(|it| it.peer_id().to_string());
         let node = Self { me, cluster, chains, control, events, stop, started, explainer, peer_id };
         // Start signing. Everything after this runs beside it, on the background runtime.
-        let parts = EngineParts {
-            thread,
-            events: event_queue,
-            network,
-            validators: settings.validators,
-            noise_identity,
-            signer: Signer { events: node.events.clone(), chains: Arc::clone(&node.chains) },
-            control: node.control.clone(),
-            stop: stopping,
-        };
+        let signer = Signer { events: node.events.clone(), chains: Arc::clone(&node.chains) };
+        let (validators, control) = (settings.validators, node.control.clone());
+        let dialling = Dialling { validators, noise_identity, signer, control };
+        let parts = EngineParts { thread, events: event_queue, network, dialling, stop: stopping };
         let (signing, ended) = spawn_signing(parts)?;
         // Start Raft, the gRPC service, the health endpoints and the socket for commands.
         let raft_ended =
@@ -586,14 +578,16 @@ fn replica(raft: watch::Receiver<Option<Raft>>) -> Replica {
     Box::new(move |chain, key| raft.borrow().as_ref().and_then(|raft| raft.settled(chain, key)))
 }
 
-/// The place of the newest signature of each chain that Raft has replicated.
-fn newest_signature(
-    raft: watch::Receiver<Option<Raft>>,
+fn deferred_work(
+    commands: UnboundedSender<RaftCommand>,
+    history: History,
+    raft: &watch::Receiver<Option<Raft>>,
     facts: &BTreeMap<ChainId, KeyFacts>,
-) -> Newest {
+) -> DeferredWork {
     let keys = facts.iter().map(|(chain, facts)| (chain.clone(), facts.public_key.id()));
-    let (keys, replica): (BTreeMap<ChainId, KeyId>, _) = (keys.collect(), replica(raft));
-    Box::new(move |chain| replica(chain, keys.get(chain)?)?.hrs().ok())
+    let (keys, replica): (BTreeMap<ChainId, KeyId>, _) = (keys.collect(), replica(raft.clone()));
+    let newest: Newest = Box::new(move |chain| replica(chain, keys.get(chain)?)?.hrs().ok());
+    DeferredWork::new(commands, RequestStats::new(facts.keys(), &Denial::REASONS), history, newest)
 }
 
 /// Starts the thread that keeps incarnations and the boot record. A node alone has no incarnations: its boot record

@@ -286,6 +286,7 @@ pub(super) mod tests {
     use crate::protocol::{Certificates, Identity};
     use crate::store::Store;
     use crate::types::{Cluster, Member, MemberId, UnixMillis};
+    use crate::watermark::WatermarkFile;
     use crate::watermark::{Record, Tag, file_name};
 
     pub(in crate::node) fn membership(dir: &Path) -> Membership {

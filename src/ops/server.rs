@@ -173,6 +173,7 @@ mod tests {
     use super::super::live::MOST_STREAMS;
     use super::super::view::tests::{status, view, vote};
     use super::*;
+    use crate::ops::{Sample, View};
 
     const PATIENCE: Duration = Duration::from_secs(20);
 

@@ -55,7 +55,6 @@ pub struct MessageReader<R> {
 
 impl<R: AsyncRead + Unpin> MessageReader<R> {
     /// Reads messages of at most `limit` bytes from `io`. Requests: [`MAX_REQUEST_BYTES`].
-    #[must_use]
     pub const fn new(io: R, limit: usize) -> Self {
         Self { io, limit, buffer: Vec::new(), given: 0 }
     }

@@ -51,7 +51,8 @@ use reports::Misfits;
 
 pub(crate) use context::Context;
 pub use io::{
-    Cause, ChainSnapshot, Conclusion, Effect, EngineOptions, Input, PeerSnapshot, Replica, Snapshot,
+    Cause, ChainSnapshot, Conclusion, Effect, EngineOptions, Input, PeerSnapshot, RecoverySnapshot,
+    Replica, Snapshot,
 };
 
 /// Time between two pings of a member.
@@ -615,7 +616,7 @@ impl<R: TryCryptoRng> Engine<R> {
             let Some(settled) = cx.coordinator.settled(chain) else { continue };
             let replicated = (cx.replica)(chain, &key.id).and_then(|settled| settled.hrs().ok());
             if replicated < Some(settled.fields().hrs()) {
-                cx.effects.push(Effect::Replicate(verified::settled(key, &settled)));
+                cx.effects.push(Effect::Replicate(verified::settled(key, settled)));
             }
         }
     }

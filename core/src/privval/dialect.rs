@@ -49,7 +49,6 @@ pub struct UnknownWord {
 
 impl Version {
     /// The word of `cosigner.toml`.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::V1 => "v1",
@@ -60,7 +59,6 @@ impl Version {
 
 impl RawBytes {
     /// The word of `cosigner.toml`.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Off => "off",

@@ -43,7 +43,6 @@ pub struct ExtensionSignature {
 
 impl Extension {
     /// An extension of v0.38 to v1, perhaps empty.
-    #[must_use]
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         let (bytes, digest) = (bytes.into(), OnceLock::new());
         Self(Arc::new(Inner { bytes, non_rp: None, digest }))

@@ -19,7 +19,6 @@ pub struct BlockId {
 
 impl BlockId {
     /// A block id, or `None` for nil: everything empty (CometBFT `types/block.go`, `BlockID.IsZero`).
-    #[must_use]
     pub fn new(hash: Option<Hash>, parts_total: u32, parts_hash: Option<Hash>) -> Option<Self> {
         let block_id = Self { hash, parts_total, parts_hash };
         (!block_id.is_nil()).then_some(block_id)
@@ -174,7 +173,6 @@ impl Fields {
 
 impl Kind {
     /// The word of logs and status.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Proposal => "proposal",
@@ -184,7 +182,6 @@ impl Kind {
     }
 
     /// The step it is signed at.
-    #[must_use]
     pub const fn step(self) -> Step {
         match self {
             Self::Proposal => Step::Propose,

@@ -149,7 +149,6 @@ impl Echo {
 
 impl ReplyKind {
     /// CometBFT's answer to a request for a chain that this signer does not serve.
-    #[must_use]
     pub const fn wrong_chain(self) -> &'static str {
         match self {
             Self::PublicKey => "unable to provide pubkey",

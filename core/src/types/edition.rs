@@ -24,7 +24,6 @@ pub struct Outdated {
 
 impl Edition {
     /// The edition of a list.
-    #[must_use]
     pub fn of(list: &Cluster) -> Self {
         Self { serial: list.serial(), members: list.members().keys().copied().collect() }
     }

@@ -59,7 +59,6 @@ impl Height {
     }
 
     /// The number.
-    #[must_use]
     pub const fn get(self) -> i64 {
         self.0
     }
@@ -78,7 +77,6 @@ impl Round {
     }
 
     /// The number.
-    #[must_use]
     pub const fn get(self) -> i32 {
         self.0
     }
@@ -99,7 +97,6 @@ impl Step {
     }
 
     /// The number that CometBFT writes into its state file.
-    #[must_use]
     pub const fn number(self) -> u8 {
         self as u8
     }

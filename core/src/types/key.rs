@@ -74,7 +74,6 @@ impl Algorithm {
     pub const ALL: [Self; 4] = [Self::Ed25519, Self::Secp256k1, Self::Secp256k1Eth, Self::MlDsa65];
 
     /// CometBFT's name of the key type (`crypto/ed25519`, `KeyType`).
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Ed25519 => "ed25519",
@@ -96,7 +95,6 @@ impl Algorithm {
     }
 
     /// Length of an encoded public key, in bytes.
-    #[must_use]
     pub const fn public_key_bytes(self) -> usize {
         match self {
             Self::Ed25519 => 32,
@@ -106,7 +104,6 @@ impl Algorithm {
     }
 
     /// Length of a signature, in bytes.
-    #[must_use]
     pub const fn signature_bytes(self) -> usize {
         match self {
             Self::Ed25519 | Self::Secp256k1 => 64,
@@ -219,7 +216,6 @@ impl PublicKey {
 
 impl KeyId {
     /// An id read from a record or message.
-    #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
@@ -232,7 +228,6 @@ impl KeyId {
 
 impl Signature {
     /// Takes signature bytes as they came.
-    #[must_use]
     pub fn new(algorithm: Algorithm, bytes: impl Into<Vec<u8>>) -> Self {
         Self { algorithm, bytes: bytes.into() }
     }

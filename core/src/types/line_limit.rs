@@ -24,7 +24,6 @@ pub enum Line {
 
 impl LineLimit {
     /// At most `most` lines in each `window`.
-    #[must_use]
     pub const fn new(most: u32, window: Duration) -> Self {
         Self { most, window, began: None, written: 0, left_out: 0 }
     }

@@ -82,7 +82,6 @@ impl MemberId {
     }
 
     /// The number.
-    #[must_use]
     pub const fn get(self) -> u16 {
         self.0
     }
@@ -119,26 +118,22 @@ impl Threshold {
     }
 
     /// Shares needed for a signature.
-    #[must_use]
     pub const fn t(self) -> u16 {
         self.t
     }
 
     /// Shares dealt.
-    #[must_use]
     pub const fn n(self) -> u16 {
         self.n
     }
 
     /// Answers that include at least one member of every signing set: n − t + 1.
-    #[must_use]
     pub const fn intersecting(self) -> u16 {
         self.n - self.t + 1
     }
 
     /// How many members must tell a limit of what may be signed for it to count: one more than may lie (2t − n − 1), but never
     /// more than there are where as many as may be down are silent (n − t).
-    #[must_use]
     pub fn limit_tellers(self) -> usize {
         // 2t > n and t ≤ n, as `new` has checked.
         usize::from((2 * self.t - self.n).min(self.intersecting()))

@@ -26,7 +26,6 @@ pub struct ValueError(pub(crate) String);
 
 impl ValueError {
     /// With this text.
-    #[must_use]
     pub const fn new(why: String) -> Self {
         Self(why)
     }

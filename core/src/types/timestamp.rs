@@ -53,19 +53,16 @@ impl Timestamp {
     }
 
     /// Whole seconds since the Unix epoch.
-    #[must_use]
     pub const fn seconds(self) -> i64 {
         self.seconds
     }
 
     /// Nanoseconds within the second.
-    #[must_use]
     pub const fn nanos(self) -> i32 {
         self.nanos
     }
 
     /// As a wall clock says it; `None` before 1970, which Go's zero time is.
-    #[must_use]
     pub fn unix_millis(self) -> Option<UnixMillis> {
         u64::try_from(self.seconds).ok().map(|seconds| UnixMillis(seconds * 1000))
     }

@@ -19,7 +19,6 @@ impl ObservedHeight {
     /// Takes the height and time of a verified signature over these fields. The time is the
     /// timestamp of the vote, because the signature may be seen much later. A time before 1970
     /// counts as 1970.
-    #[must_use]
     pub fn of(fields: &Fields) -> Self {
         let (height, timestamp) = (fields.hrs().height, fields.timestamp());
         let seconds = u64::try_from(timestamp.seconds()).unwrap_or_default();

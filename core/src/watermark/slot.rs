@@ -75,7 +75,6 @@ impl Stored {
     }
 
     /// Decodes the bytes of [`Self::to_bytes`]; `None` for any others.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Self> {
         decode(bytes).ok().filter(|_| bytes.len() == BODY_BYTES + SUM_BYTES)
     }

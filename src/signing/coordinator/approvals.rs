@@ -215,7 +215,7 @@ impl Coordinator {
         let is_news = waited.is_empty() && known.is_none_or(|known| known < hrs);
         if let (true, Some(verified)) = (is_news, verified) {
             debug!(%chain, %hrs, "the key has signed after its request ended; keeping the signature for a repeat");
-            self.actions.push(Action::Settle(verified::settled(&key, &verified)));
+            self.actions.push(Action::Settle(verified::settled(&key, verified)));
             self.learn(chain, verified.clone());
         }
         let is_claimed = !waited.is_empty();

@@ -17,7 +17,6 @@ pub struct BootRecordContent {
 
 impl BootRecordContent {
     /// Written in this boot, by the start with this tag. `files` has the sequence number of each file, by name.
-    #[must_use]
     pub const fn new(boot: BootId, tag: Tag, files: BTreeMap<String, u64>) -> Self {
         Self { boot, tag, files }
     }

@@ -132,7 +132,6 @@ pub enum BootRecordError {
 
 impl Unproven {
     /// Whether a disk has lost writes of a file: `disk` is how often the one there was written, if there is one.
-    #[must_use]
     pub fn of(name: &str, witness: u64, disk: Option<u64>) -> Option<Self> {
         let name = name.to_owned();
         match disk {

@@ -2,8 +2,8 @@
 
 use cosigner::frost::RawCommitment;
 use cosigner::peer::{self};
-use cosigner::protocol::{Declined, 
-    Message, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
+use cosigner::protocol::{
+    Declined, Message, RecoveryBody, RequestId, SessionId, SigningSet, Standing,
 };
 use cosigner::types::{MemberId, SetupHash};
 

@@ -9,9 +9,7 @@ use std::time::{Duration, Instant};
 use cosigner::frost::HedgeSecret;
 use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::Settled;
-use cosigner::signing::{
-    Effect, Engine, EngineOptions, Input, Starting, Task, Verdict,
-};
+use cosigner::signing::{Effect, Engine, EngineOptions, Input, Starting, Task, Verdict};
 use cosigner::types::{Height, Incarnation, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, SLOT_BYTES, SlotDisk, Stored, WatermarkFile};
 

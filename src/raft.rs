@@ -13,6 +13,7 @@ mod leadership;
 mod log_store;
 mod network;
 mod offline;
+mod request;
 mod settled;
 mod signatures;
 mod state_machine;

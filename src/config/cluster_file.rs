@@ -10,7 +10,7 @@ use serde::Deserialize;
 use toml::Spanned;
 
 use super::read::{Bytes32, Chain, Id, Parsed, PublicKeyText, public_key};
-use super::text::{Lines, quoted};
+use super::text::{Lines, from_toml, quoted};
 use super::{ConfigError, HostPort};
 use crate::types::{
     Algorithm, CertificatePin, Cluster, ClusterKey, Member, MemberId, SetupHash, Threshold,
@@ -60,8 +60,7 @@ const fn first() -> u32 {
 }
 
 pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
-    let raw: File =
-        toml::from_str(text).map_err(|error| ConfigError::from_toml(file, text, &error))?;
+    let raw: File = toml::from_str(text).map_err(|error| from_toml(file, text, &error))?;
     let lines = Lines::of(file, text);
     let version = *raw.version.get_ref();
     if version != VERSION {

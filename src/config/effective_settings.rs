@@ -5,7 +5,7 @@ use std::path::Path;
 use toml::Value;
 
 use super::key_source::{ShowPin, render};
-use super::text::quoted;
+use super::text::{from_toml, quoted};
 use super::{ConfigError, KeySource, LogFormat, Settings};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,8 +24,7 @@ pub fn effective_settings(
     text: &str,
     file: &Path,
 ) -> Result<Vec<EffectiveSetting>, ConfigError> {
-    let table: toml::Table =
-        toml::from_str(text).map_err(|error| ConfigError::from_toml(file, text, &error))?;
+    let table: toml::Table = toml::from_str(text).map_err(|error| from_toml(file, text, &error))?;
     Ok(list(settings, &table))
 }
 

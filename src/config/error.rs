@@ -3,7 +3,6 @@
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
-use super::text::{Line, Lines, key_before, mistyped, with_suggestion};
 use crate::types::ChainId;
 
 /// Why `cosigner.toml` or `cluster.toml` was refused. All of these end with exit code 2.
@@ -34,19 +33,20 @@ impl ConfigError {
         Self::Refused(format!("{}: {problem}", file.display()))
     }
 
-    /// Makes a parser's error one that names file and line.
-    pub(super) fn from_toml(file: &Path, text: &str, error: &toml::de::Error) -> Self {
-        let line = error.span().map_or(1, |span| Lines::of(file, text).at(span.start));
-        let message = explained(text, error);
-        Self::Text { file: file.to_owned(), line, message }
-    }
-
     pub(crate) fn from_io(file: &Path, source: std::io::Error) -> Self {
         if source.kind() == std::io::ErrorKind::NotFound {
             return Self::Missing { file: file.to_owned() };
         }
         Self::in_file(file, format_args!("cannot be read: {source}"))
     }
+}
+
+/// A line of a file, to say what is wrong there.
+#[derive(Clone, Copy)]
+pub(super) struct Line<'f> {
+    pub(super) file: &'f Path,
+    /// From 1.
+    pub(super) number: usize,
 }
 
 impl Line<'_> {
@@ -61,17 +61,6 @@ pub(crate) fn share_alone(chain: &ChainId) -> String {
         "chain {chain} has key = {{ backend = \"threshold\" }}, which needs a [node] and a cluster.toml, as `split-key` \
          writes them. A node without a cluster has backend = \"file\", \"pkcs11\" or \"awskms\""
     )
-}
-
-/// What the parser says, with the key that the value is of, and with what was probably meant.
-fn explained(text: &str, error: &toml::de::Error) -> String {
-    let rest = error.span().and_then(|span| text.get(span.start..)).unwrap_or_default();
-    let message =
-        mistyped(error.message(), rest).unwrap_or_else(|| with_suggestion(error.message()));
-    match error.span().and_then(|span| key_before(text, span.start)) {
-        Some(key) => format!("`{key}`: {message}"),
-        None => message,
-    }
 }
 
 fn where_to_look(file: &Path) -> &'static str {

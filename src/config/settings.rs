@@ -11,17 +11,17 @@ use std::str::FromStr;
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::types::{ChainId, Cluster, HostPort, MemberId, bind_address};
-use crate::validator::Address as ValidatorAddress;
-
 use super::key_source::KeySource;
 use super::keys_secret::KeysSecret;
 use super::read::{Chain, Id, Parsed};
-use super::text::Lines;
+use super::text::{Lines, from_toml};
 use super::{ConfigError, LogFormat, LogLevel, ValueError};
-pub use chain::{Bech32Prefix, ChainSettings};
+use crate::types::{ChainId, Cluster, HostPort, MemberId, bind_address};
+use crate::validator::Address as ValidatorAddress;
 use chain::{Place, RawChain, chains};
 use service::RawService;
+
+pub use chain::{Bech32Prefix, ChainSettings};
 pub use service::{ServiceKeySettings, ServiceSettings, TlsFiles};
 
 /// Where health and status are served when nothing is said.
@@ -166,8 +166,7 @@ impl Settings {
     /// Reads the text of a `cosigner.toml`; `file` is for the errors, `root` is what relative
     /// paths in it are relative to.
     pub fn parse(text: &str, file: &Path, root: &Path) -> Result<Self, ConfigError> {
-        let raw: File =
-            toml::from_str(text).map_err(|error| ConfigError::from_toml(file, text, &error))?;
+        let raw: File = toml::from_str(text).map_err(|error| from_toml(file, text, &error))?;
         let log = raw.log.map_or_else(LogSettings::default, |log| LogSettings {
             level: log.level.map(|level| level.0).unwrap_or_default(),
             format: log.format.map(|format| format.0).unwrap_or_default(),

@@ -5,6 +5,7 @@ use std::path::Path;
 use toml::Spanned;
 use zeroize::Zeroizing;
 
+use super::error::{ConfigError, Line};
 use crate::types::is_lookalike;
 
 /// Where the lines of a file end. Made once for a file, so that thousands of tables take no longer each.
@@ -97,12 +98,22 @@ pub fn nearest<'n>(unknown: &str, known: impl Iterator<Item = &'n str>) -> Optio
     nearest.filter(|(distance, _)| *distance <= 2).map(|(_, name)| name)
 }
 
-/// A line of a file, to say what is wrong there.
-#[derive(Clone, Copy)]
-pub(super) struct Line<'f> {
-    pub(super) file: &'f Path,
-    /// From 1.
-    pub(super) number: usize,
+/// Makes a parser's error one that names file and line.
+pub(super) fn from_toml(file: &Path, text: &str, error: &toml::de::Error) -> ConfigError {
+    let line = error.span().map_or(1, |span| Lines::of(file, text).at(span.start));
+    let message = explained(text, error);
+    ConfigError::Text { file: file.to_owned(), line, message }
+}
+
+/// What the parser says, with the key that the value is of, and with what was probably meant.
+fn explained(text: &str, error: &toml::de::Error) -> String {
+    let rest = error.span().and_then(|span| text.get(span.start..)).unwrap_or_default();
+    let message =
+        mistyped(error.message(), rest).unwrap_or_else(|| with_suggestion(error.message()));
+    match error.span().and_then(|span| key_before(text, span.start)) {
+        Some(key) => format!("`{key}`: {message}"),
+        None => message,
+    }
 }
 
 #[cfg(test)]

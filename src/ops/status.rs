@@ -1,5 +1,6 @@
 //! The JSON of `/status`. Operators and scripts rely on the names of its fields.
 
+pub(super) mod finding;
 pub(super) mod ready;
 
 use std::collections::BTreeMap;

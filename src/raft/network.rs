@@ -13,8 +13,8 @@ use openraft::raft::{
 use openraft::{EmptyNode, OptionalSend, RaftNetwork, RaftNetworkFactory};
 use serde::{Deserialize, Serialize};
 
-use super::leadership::member;
-use super::types::{LogId, Request, Snapshot, TypeConfig, Vote};
+use super::request::Request;
+use super::types::{LogId, Snapshot, TypeConfig, Vote};
 use super::{RaftId, RaftIdError, validate};
 use crate::types::MemberId;
 
@@ -75,25 +75,6 @@ pub(super) enum CallError {
     TermJump { to: MemberId, term: u64, asked: u64 },
     #[error("member {to} sent an answer that does not match the request")]
     OtherAnswer { to: MemberId },
-}
-
-impl Request {
-    pub(super) fn vote(&self) -> &Vote {
-        match self {
-            Self::Append(rpc) => &rpc.vote,
-            Self::Vote(rpc) => &rpc.vote,
-            Self::Snapshot { vote, .. } | Self::Stand(vote) => vote,
-        }
-    }
-
-    /// The member that the message claims to come from.
-    pub(super) fn sender(&self) -> Option<MemberId> {
-        member(self.vote().leader_id.node_id)
-    }
-
-    pub(super) fn term(&self) -> u64 {
-        self.vote().leader_id.term
-    }
 }
 
 impl RaftReply {

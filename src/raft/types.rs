@@ -1,9 +1,8 @@
 //! openraft's type parameters, and the encoding of its stored records.
 
-use openraft::raft::{AppendEntriesRequest, VoteRequest};
 use openraft::{AnyError, EmptyNode, StorageError, StorageIOError};
+use serde::Serialize;
 use serde::de::DeserializeOwned;
-use serde::{Deserialize, Serialize};
 
 use super::{Settled, Signatures};
 use crate::store::{Store, StoreError};
@@ -58,15 +57,4 @@ pub(super) fn encode<T: Serialize>(value: &T) -> Result<Vec<u8>, Fault> {
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Fault> {
     serde_json::from_slice(bytes)
         .map_err(|error| StorageIOError::read(AnyError::new(&error)).into())
-}
-
-/// A request to a member. With `Stand` the leader of this vote asks the receiver to stand for
-/// election at once.
-#[derive(Serialize, Deserialize)]
-#[serde(bound = "")]
-pub(super) enum Request {
-    Append(AppendEntriesRequest<TypeConfig>),
-    Vote(VoteRequest<u64>),
-    Snapshot { vote: Vote, meta: SnapshotMeta, contents: Vec<Settled> },
-    Stand(Vote),
 }

@@ -9,7 +9,8 @@ use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
 use openraft::{EmptyNode, EntryPayload};
 
 use super::RaftId;
-use super::types::{LogId, Request, TypeConfig};
+use super::request::Request;
+use super::types::{LogId, TypeConfig};
 
 /// No log reaches this index: it takes 89 000 years at 100 entries a second.
 const MAX_INDEX: u64 = 1 << 48;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
+use crate::ops::status::finding::{LINK_REFUSED, MEMBER_AWAY, WRONG_ADDRESS};
 use crate::ops::status::{MemberStatus, RefusalStatus, Status};
 use crate::ops::view::View;
 use crate::types::{Edition, MemberId, Outdated, Refusal};
@@ -11,12 +12,6 @@ use crate::types::{Edition, MemberId, Outdated, Refusal};
 const LITTLE_SPACE: u64 = 100 << 20;
 /// Members whose clocks differ by more than this do not agree on how far a height may jump.
 const CLOCKS_DIFFER_MS: u64 = 2_000;
-
-const MEMBER_AWAY: &str = "member_away";
-const LINK_REFUSED: &str = "link_refused";
-const WRONG_ADDRESS: &str = "wrong_address";
-/// The words for a member that cannot be called.
-pub(super) const OF_LINKS: [&str; 3] = [MEMBER_AWAY, LINK_REFUSED, WRONG_ADDRESS];
 
 pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
     let mut findings = Vec::new();

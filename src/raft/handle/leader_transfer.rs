@@ -9,8 +9,9 @@ use tracing::warn;
 
 use super::{Shared, stopped};
 use crate::raft::network::{CallError, RaftReply};
+use crate::raft::request::Request;
 use crate::raft::successor::{candidates, missing_entries};
-use crate::raft::types::{Request, Vote};
+use crate::raft::types::Vote;
 use crate::raft::{Raft, RaftError, RaftId};
 use crate::types::MemberId;
 

@@ -9,7 +9,8 @@ use tokio::time::timeout;
 use super::cluster::{Cluster, PATIENCE, TIMING, has, id, leader, replicate};
 use super::*;
 use crate::raft::network::{Message, RaftReply};
-use crate::raft::types::{Request, SnapshotMeta, Vote};
+use crate::raft::request::Request;
+use crate::raft::types::{SnapshotMeta, Vote};
 use crate::store::Store;
 use crate::types::MemberId;
 

@@ -259,7 +259,12 @@ pub(super) fn open_lone(
     home: &Home,
 ) -> Result<(LoneBootRecords, StateCurrent), NodeError> {
     let written = writes_known(places, home);
-    let disk = judge(keys, &written, &Files::read(&home.watermarks())?.sequences(0), home);
+    // A home for the gRPC service alone may have no directory for watermarks.
+    let disk = match keys.is_empty() {
+        true => BTreeMap::new(),
+        false => Files::read(&home.watermarks())?.sequences(0),
+    };
+    let disk = judge(keys, &written, &disk, home);
     // A node without chains signs for none, and there may be others like it on this machine.
     let open_in = |dir: &Option<PathBuf>| {
         dir.as_ref().filter(|_| !keys.is_empty()).map_or(Ok(None), |dir| open(dir, keys))

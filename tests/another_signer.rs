@@ -581,6 +581,8 @@ fn the_operators_word_for_a_disk_does_not_come_back_with_an_image_of_it() {
     cluster.start(3);
     cluster.start(1);
     cluster.wait_fenced_for(1, &[2]);
+    // Twice: a disk that is trusted waits 5 s for the others.
+    refuses(&mut asker, 20, 2);
     refuses(&mut asker, 20, 2);
 }
 

@@ -94,6 +94,8 @@ fn a_member_asks_for_no_recovery_but_its_own() {
     let later = SignedIncarnation::unsigned(b, Incarnation { number: 2, id: [0; 16] });
     cluster.wire.push_back((x, y, Message::AskRecovery(later)));
     assert_eq!(cluster.recovery_answers_of(y), []);
+    let recorded = cluster.nodes[&y].engine.snapshot().incarnations;
+    assert_ne!(recorded.get(&b).map(|it| it.number), Some(2));
     assert!(cluster.signs(b, prevote(5, 1, 6)), "the incarnation of b is what it was");
     cluster.crash(b);
     assert!(cluster.signs(x, prevote(6, 1, 6)), "and that of x, too");
@@ -190,6 +192,12 @@ fn what_others_have_recorded_of_lives_is_taken_over() {
     cluster.boot(b, b, old);
     let known = cluster.disk(b).incarnations.get(&y).map(SignedIncarnation::incarnation);
     assert_ne!(known, Some(signed_incarnation), "it was put back");
+    // Only the answers tell it.
+    cluster.tamper = Some(|message, _, _| {
+        if let Message::Standing(standing) = message {
+            standing.recorded.clear();
+        }
+    });
     cluster.join(b, &[x, y]);
     assert!(cluster.is_state_current(b));
     assert_eq!(cluster.disk(b).incarnations[&y].incarnation(), signed_incarnation);

@@ -53,7 +53,7 @@ impl World {
             let promise = "a share leaves after its write was witnessed (I8)";
             self.broke(promise, Some(gave.hrs.clone()));
         }
-        let result = match gave.what.contains("approval") {
+        let result = match gave.what == "gave a grant" {
             true => self.oracle.give_approval(member, &gave.hrs, &gave.content, &gave.session),
             false => {
                 let content = Some(gave.content.as_str());

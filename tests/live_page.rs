@@ -93,7 +93,11 @@ fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
     browser.wait_shown(&["votes missed", "run cosigner explain"]);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
 
-    // By keyboard alone: to the newest vote, to an older one, and what is known of it.
+    // By keyboard alone: to the newest vote, to an older one, and what is known of it. That must not be the one left out.
+    let newest_are_signed =
+        "document.querySelectorAll('.votes > .signed:nth-last-child(-n + 5)').length";
+    let is_past_the_gap = || browser.eval(newest_are_signed) == 5;
+    wait::until(PATIENCE, || "5 votes after the gap".into(), is_past_the_gap);
     while browser.eval("document.activeElement.parentNode.className") != "votes" {
         browser.press("Tab");
     }

@@ -69,6 +69,7 @@ impl Mouth {
             3 => Message::Superseded(signed_incarnation(id(u64::from(how >> 3 & 1) + 1), 1)),
             4 => Message::Superseded(signed_incarnation(id(CHEAT), number)),
             _ => Message::Standing(Standing {
+                recorded: Vec::new(),
                 incarnation: incarnation(id(CHEAT), number),
                 state_current: how & 1 == 0,
                 raft_generation: number,

@@ -331,7 +331,8 @@ impl World {
                     *replica = Some(settled);
                 }
             }
-            Effect::RaftGeneration { .. }
+            Effect::ForgetMembers(_)
+            | Effect::RaftGeneration { .. }
             | Effect::LetValidatorsGo
             | Effect::LetValidatorsOfGo(_)
             | Effect::Count(_) => {}

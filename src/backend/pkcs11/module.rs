@@ -204,7 +204,8 @@ const fn may_be_out_of_date(fault: &KeyFault) -> bool {
     matches!(fault, KeyFault::Unreachable(_) | KeyFault::NotFound(_) | KeyFault::Other(_))
 }
 
-/// The refused PINs of each token. Only hashes with a random key are kept, in memory.
+/// The PINs that each token has refused, so that none is tried twice.
+/// Only hashes with a random key are kept, in memory.
 #[derive(Default)]
 pub(super) struct Refused {
     key: RandomState,

@@ -208,11 +208,21 @@ impl Keystore {
         self.share_at(SHARES, chain.as_str().as_bytes())
     }
 
+    /// The latest generation of this very key of which there is, or was, a share for the chain.
+    pub fn latest_generation(
+        &self,
+        chain: &ChainId,
+        key: &PublicKey,
+    ) -> Result<Option<u32>, KeystoreError> {
+        let share = self.share_of(chain, key)?.filter(|held| held.public_key == *key);
+        let beside = self.all_generations(chain)?.into_iter().map(|held| held.key);
+        let beside = beside.filter(|held| held.public_key == *key).map(|held| held.generation);
+        Ok(beside.chain(share.map(|held| held.generation)).max())
+    }
+
     /// Whether there is, or was, a share of this very key for the chain.
     pub fn knows(&self, chain: &ChainId, key: &PublicKey) -> Result<bool, KeystoreError> {
-        let has_key = |held: &HeldGeneration| held.key.public_key == *key;
-        Ok(self.share_of(chain, key)?.is_some_and(|held| held.public_key == *key)
-            || self.all_generations(chain)?.iter().any(has_key))
+        Ok(self.latest_generation(chain, key)?.is_some())
     }
 
     fn held(&self, cluster: &Cluster, chain: &ChainId) -> Result<HeldShare, KeystoreError> {

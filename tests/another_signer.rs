@@ -266,6 +266,21 @@ fn a_node_alone_is_known_wherever_it_was_started() {
     disk::copy(&before, &home);
     start_in(&mut cluster, &service);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
+
+    // An image that was made while it ran in a login session, whose memory is gone since.
+    done(&cluster, 1, &["raise", "--height", "8"]);
+    start_in(&mut cluster, &service);
+    signs(&mut asker, 9, 1);
+    cluster.terminate(1);
+    start_in(&mut cluster, &login);
+    signs(&mut asker, 10, 1);
+    disk::copy(&home, &before);
+    signs(&mut asker, 11, 1);
+    cluster.terminate(1);
+    fs::remove_dir_all(&login).unwrap();
+    disk::copy(&before, &home);
+    start_in(&mut cluster, &service);
+    assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
 
 /// The image is from before its first start, so it has no note of where the witness is.
@@ -488,6 +503,28 @@ fn what_a_command_writes_after_a_reboot_does_not_make_a_disk_current_nor_does_an
     let (code, said) = state(&cluster, 1, &["export"]);
     assert_eq!(code, Some(3), "{said}");
     disk::copy(&before, cluster.home(1));
+    cluster.start(1);
+    assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
+}
+
+/// The image is from before its first start, so it has no note of where the boot record is.
+#[test]
+fn a_command_that_cannot_see_the_boot_record_does_not_make_an_older_disk_look_new() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    let image = cluster.directory().join("image");
+    signs(&mut asker, 2, 1);
+    cluster.terminate(1);
+    disk::copy(cluster.home(1), &image);
+    cluster.start(1);
+    signs(&mut asker, 3, 1);
+    cluster.terminate(1);
+    disk::copy(&image, cluster.home(1));
+    fs::remove_file(cluster.home(1).join("state/witness_dir")).unwrap();
+    let roots = cluster.memory_of_another_machine();
+    for height in ["1000", "999"] {
+        let (code, said) = said_to(cluster.home(1), &roots, "", &["ceiling", "--height", height]);
+        assert_eq!(code, Some(0), "{said}");
+    }
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
@@ -773,6 +810,9 @@ fn two_nodes_alone_with_one_key_see_each_other_wherever_their_witnesses_are() {
 fn the_image_of_a_node_alone_does_not_start_on_a_machine_that_has_become_a_member() {
     let mut cluster = Cluster::new(Shape::file(2));
     let home = second_home(&cluster);
+    // The members count their writes from the time of this start, and keep to that at the next one.
+    start(&mut cluster, &[1, 2]);
+    stop_all(&mut cluster);
     let (code, said) = said_to(&home, &own_memory(), "", &["raise", "--height", "10"]);
     assert_eq!(code, Some(0), "{said}");
     cluster.start_all();

@@ -105,6 +105,18 @@ fn a_split_key_with_too_few_shares_is_passed_over_and_can_be_dropped() {
 }
 
 #[test]
+fn a_key_whose_shares_were_renewed_does_not_count_its_generations_anew() {
+    let (mut cluster, _asker) = after_the_end(&SPLIT);
+    reshare(&cluster, 1, &["--chain-id", ENDED]).unwrap();
+    for id in cluster.ids() {
+        cluster.terminate(id);
+        told(cluster.home(id), &["member", "drop-key", ENDED], ENDED);
+    }
+    let said = String::from_utf8(add_chain(&cluster, &[1, 2, 3], &SPLIT).stderr).unwrap();
+    assert!(said.contains("(generation 2). It cannot come back"), "{said}");
+}
+
+#[test]
 fn a_chain_that_all_have_taken_out_stays_out_on_a_machine_that_gets_its_first_share() {
     let (mut cluster, _asker) = after_the_end(&SPLIT);
     let is_out = |cluster: &Cluster, id| {

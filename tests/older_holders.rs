@@ -71,7 +71,8 @@ fn a_watermark_that_was_written_more_often_is_still_an_older_one() {
     };
     cluster.start_all();
     let monday = disk::snapshot(&mut cluster, 1, "state", "monday");
-    (1..20).for_each(&mut signs);
+    // So few that the file could be the own one, written a moment after the boot record.
+    (1..9).for_each(&mut signs);
     let tuesday = fs::read(disk::watermark_file(cluster.home(1))).unwrap();
     cluster.kill(1);
     disk::put_back(&cluster, 1, &monday);
@@ -97,6 +98,10 @@ fn the_watermark_of_another_member_proves_nothing() {
     cluster.terminate(1);
     let [own, other] = [1, 2].map(|id| disk::watermark_file(cluster.home(id)));
     fs::copy(other, own).unwrap();
+    let mut export = command();
+    export.env("XDG_RUNTIME_DIR", cluster.memory(1)).args(["state", "export", "--home"]);
+    let said = String::from_utf8(export.arg(cluster.home(1)).output().unwrap().stderr).unwrap();
+    assert!(said.contains("nothing proves that this disk is current"), "{said}");
     let copy = cluster.directory().join("home");
     disk::copy(cluster.home(1), &copy);
     asks_the_others(&mut cluster, 1, &copy);

@@ -368,6 +368,11 @@ impl Participant {
         split.filter(|setup| state.generation(*setup).is_some()).collect()
     }
 
+    /// Whether all that this member holds of a chain's key is from before others got shares or lost them.
+    pub fn is_over(&self, chain: &ChainId) -> bool {
+        self.chains.get(chain).is_some_and(|state| state.generations().all(|it| state.is_over(it)))
+    }
+
     /// Whether a write of this chain has failed.
     pub fn has_stopped(&self, chain: &ChainId) -> bool {
         self.chains.get(chain).is_some_and(|state| state.stopped)
@@ -459,9 +464,13 @@ fn check<'s>(
 impl ChainState {
     /// The key in the generation of shares with this setup, unless others can have signed without them since.
     fn generation(&self, setup: SetupHash) -> Option<&Arc<ChainKey>> {
-        let is_left =
-            |key: &&Arc<ChainKey>| key.is_whole() || key.generation >= self.record.lowest();
-        self.generations().filter(is_left).find(|key| key.setup == setup)
+        self.generations().filter(|key| !self.is_over(key)).find(|key| key.setup == setup)
+    }
+
+    /// Whether others can have got shares, or lost them, since this generation. So a key that was whole before it was split is over,
+    /// too; but not at a node alone, which was never among them.
+    fn is_over(&self, key: &ChainKey) -> bool {
+        key.members.len() > 1 && key.generation < self.record.lowest()
     }
 
     /// The key in all generations of which this member has shares.
@@ -471,7 +480,7 @@ impl ChainState {
 
     /// The members that can have signed with this key, as far as this one knows.
     fn signers(&self) -> KnownSigners {
-        if !self.key.is_whole() && self.key.generation < self.record.lowest() {
+        if self.is_over(&self.key) {
             // Who has lost its share does not know who has one.
             return KnownSigners { is_changing: true, ..KnownSigners::default() };
         }

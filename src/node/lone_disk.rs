@@ -63,12 +63,13 @@ pub fn record_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Res
     record(&ids(keys), home, &Files::read(&home.watermarks())?.sequences(0))
 }
 
-/// The same for a disk that was current before the command: its files are written above every copy from before, as by a start.
+/// The same for a disk that was current before the command: its files are written once more, so that every copy from before
+/// counts as older. They do not go on above the time, as at a start: this user may not see the boot record that refutes the disk.
 pub fn renew_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Result<(), NodeError> {
     for (chain, key) in ids(keys) {
         match WatermarkFile::read(&home.watermarks(), &chain, &key) {
             Err(FileError { fault: Fault::Missing, .. }) => {}
-            file => drop(file?.begin_after(wall())?),
+            file => drop(file?.begin()?),
         }
     }
     record_lone_disk(keys, home)

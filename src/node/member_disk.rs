@@ -9,6 +9,7 @@ use crate::home::{
 };
 use crate::store::{Batch, Store};
 use crate::watermark::{BootId, BootRecord, BootRecordError, Tag};
+use cosigner_core::state_current::DiskAtStart;
 
 /// What the boot records say of a member's disk.
 #[derive(Debug)]
@@ -50,20 +51,28 @@ impl<'t> Opened<'t> {
     }
 
     fn judge(&self) -> MemberDisk {
-        let refuted = self.incarnations.refuted;
-        if refuted.is_some() && refuted == BootId::present().ok() {
+        let boot = BootId::present().ok();
+        if boot.is_some() && boot == self.incarnations.refuted {
             return MemberDisk::WentBack(
                 "a start has found that it was put back, and the others have not answered since"
                     .to_owned(),
             );
         }
-        let mut boot_records = self.boot_records.iter();
-        if let Some(why) = boot_records.clone().find_map(|it| it.contradicts(&self.disk)) {
-            return MemberDisk::WentBack(why.to_string());
+        let mut boot_records = self.boot_records.iter().map(BootRecord::content);
+        let disk = DiskAtStart {
+            boot,
+            here: boot_records.next().flatten(),
+            earlier: boot_records.next().flatten(),
+            tag: self.incarnations.tag,
+            writes: self.disk.clone(),
+            is_lost: self.incarnations.lost,
+            ..DiskAtStart::default()
+        };
+        match disk.contradiction() {
+            Some(why) => MemberDisk::WentBack(why.to_string()),
+            None if disk.is_proven() => MemberDisk::Current,
+            None => MemberDisk::Unknown,
         }
-        let tag = self.incarnations.tag.as_ref().filter(|_| !self.incarnations.lost);
-        let proves = |it: &BootRecord| tag.is_some_and(|tag| it.proves(tag, &self.disk).is_ok());
-        if boot_records.any(proves) { MemberDisk::Current } else { MemberDisk::Unknown }
     }
 
     /// Writes a new tag to the disk, then the boot record of every file there, as a start does. Only where the last start had

@@ -166,9 +166,15 @@ impl RecoveryAnswers {
     fn has_lost_its_share(&self, member: MemberId) -> bool {
         let told = self.given.get(&member).map(|given| &given.signers);
         let is_over = told.is_some_and(|told| told.members.is_empty() && told.is_changing);
+        is_over && self.tell_that_it_has_left(member) == 0
+    }
+
+    /// How many answers say that a member has no share, or none of the generation in force.
+    fn tell_that_it_has_left(&self, member: MemberId) -> usize {
+        let lacks =
+            |members: &BTreeSet<MemberId>| !members.is_empty() && !members.contains(&member);
         let told = self.counted_answers().map(|given| &given.signers);
-        let mut told = told.flat_map(|told| [&told.members, &told.present]);
-        is_over && !told.any(|members| !members.is_empty() && !members.contains(&member))
+        told.filter(|told| lacks(&told.members) || lacks(&told.present)).count()
     }
 
     /// Whoever says so: a member that has dropped the key names no signers any more, not even itself.
@@ -292,7 +298,9 @@ impl RecoveryAnswers {
             let has_no_share = reported.is_idle && !self.can_have_signed(*member);
             let elsewhere =
                 reported.elsewhere.filter(|it| !has_no_share || *it != Elsewhere::LeftOut);
-            KnownWatermark { elsewhere, ..reported.clone() }.told(now)
+            // Who has left may not have heard of it, nor that the others have taken the chain out since.
+            let is_idle = reported.is_idle || self.tell_that_it_has_left(*member) >= self.tellers;
+            KnownWatermark { elsewhere, is_idle, ..reported.clone() }.told(now)
         };
         of.map(told).collect()
     }

@@ -300,3 +300,27 @@ fn only_who_has_a_share_can_have_left_a_chain_out() {
     assert_eq!(told(&[1, 2, 3], &[], left_out), Some(left_out), "it has dropped the key");
     assert_eq!(told(&[], &[], left_out), Some(left_out), "all have");
 }
+
+/// Member 3 was cut off when it was removed, and still runs.
+#[test]
+fn who_has_left_does_not_count_among_those_that_serve_a_chain() {
+    let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+    let is_served = |present: &[u64], tellers| {
+        let mut answers = RecoveryAnswers::new(id(ME), 2, ASKED);
+        answers.know_signers(KnownSigners::default(), tellers);
+        for (from, present) in [(2, present), (3, &[ME, 2, 3])] {
+            let mut answer = given(&[]);
+            let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else {
+                panic!()
+            };
+            let record = Record::never_signed(UnixMillis(0));
+            watermarks.push(KnownWatermark::of(chain.clone(), key, &record, 0));
+            signers.present = present.iter().map(|member| id(*member)).collect();
+            answers.answer(id(from), answer, &BTreeMap::new());
+        }
+        answers.told(&chain, &key, UnixMillis(0))[1].is_served
+    };
+    assert!(is_served(&[ME, 2, 3], 1));
+    assert!(!is_served(&[ME, 2, 4], 1));
+    assert!(is_served(&[ME, 2, 4], 2), "one that may lie cannot say so alone");
+}

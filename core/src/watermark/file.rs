@@ -78,7 +78,7 @@ impl WatermarkFile {
         created.map_err(|fault| FileError::new(&path, fault))
     }
 
-    /// Forgets everything: replaces the record, whole or damaged, by that of a key that never
+    /// Forgets what was signed: replaces the record, whole or damaged, by that of a key that never
     /// signed, without a ceiling (`state reset`). This is the only operation that lowers a
     /// watermark, against I2. The caller guarantees that no earlier signature of the key matters
     /// any more.
@@ -97,7 +97,11 @@ impl WatermarkFile {
         let content = disk.read().map_err(Fault::io("read"));
         content
             .and_then(|content| readable(&content, chain, key))
-            .and_then(|old| replace(&path, &old, 0, chain, key, &Record::never_signed(now)))
+            .and_then(|old| {
+                // Former shares are over in the next network, too: their holders are still not the present ones.
+                let lowest = old.iter().map(|stored| stored.record.lowest()).fold(0, u32::max);
+                replace(&path, &old, 0, chain, key, &Record::never_signed(now).with_lowest(lowest))
+            })
             .map_err(|fault| FileError::new(&path, fault))
     }
 

@@ -730,3 +730,10 @@ fn listing_shows_every_file_with_its_chain_and_key_and_every_fault() {
     assert_eq!((words[0].as_str(), words[3].as_str(), found), ("5 bytes", "misnamed", whole));
     assert!(list(&home.dir().join("nowhere")).is_err());
 }
+
+#[test]
+fn a_reset_brings_no_former_shares_back() {
+    let home = Home::with(&record(9, 0).with_lowest(4));
+    WatermarkFile::reset(home.dir(), &chain(), &KEY, NOW).unwrap();
+    assert_eq!(home.open().unwrap().1, Record::never_signed(NOW).with_lowest(4));
+}

@@ -178,6 +178,9 @@ impl TakenHome {
             has_key
         };
         self.check_not_dropped(chain, listed, has_key && !has_share)?;
+        if share.is_some() {
+            self.check_generation(chain, listed)?;
+        }
         let watermark = self.watermark(chain, &key, floor, was_served)?;
         let list = takes_over.then(|| list_text.to_owned());
         Ok(Change { home: self, chain: chain.clone(), key, watermark, share, list, settings })
@@ -203,6 +206,22 @@ impl TakenHome {
         Err(Failure::refused(format!(
             "{}: this key of chain {chain} has left the member list, and the members have changed. It cannot come back, because \
              backups from before could sign beside the present members: make a new cluster for it",
+            self.root().display()
+        )))
+    }
+
+    /// I1: shares count as former ones by their generation alone. A key that has left the list and is split anew counts from 1 again,
+    /// so that its shares from before would never be over.
+    fn check_generation(&self, chain: &ChainId, key: &ClusterKey) -> Result<(), Failure> {
+        let is_listed =
+            self.list.keys().get(chain).is_some_and(|own| own.public_key == key.public_key);
+        let latest = self.keystore.latest_generation(chain, &key.public_key)?;
+        let Some(latest) = latest.filter(|latest| !is_listed && *latest > key.generation) else {
+            return Ok(());
+        };
+        Err(Failure::refused(format!(
+            "{}: this key of chain {chain} has left the member list after its shares were renewed (generation {latest}). It cannot \
+             come back with new shares, because backups of those from before could sign beside them: make a new cluster for it",
             self.root().display()
         )))
     }

@@ -23,6 +23,10 @@ use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyRes
 const FORMER_SHARE: &str =
     "its share does not fit those of the others: run `cosigner reshare` on another cosigner";
 
+/// The same for one whose settings and member list are from before its key was split.
+const FORMER_KEY: &str = "its key was split since, and signs no more as a whole: destroy the key's file, and put back the \
+    cosigner.toml, cluster.toml and keys/ that have the share, or use `cosigner member replace`";
+
 /// One node as every part of its engine sees it.
 pub(crate) struct Context {
     pub(crate) me: MemberId,
@@ -230,7 +234,9 @@ impl Context {
             let why = "its watermark could not be written: repair its disk or make room on it, then restart it";
             return Some(why.to_owned());
         }
-        self.coordinator.has_former_shares(chain).then(|| FORMER_SHARE.to_owned())
+        let is_over = self.participant.is_over(chain);
+        let why = if is_over && self.is_whole(chain) { FORMER_KEY } else { FORMER_SHARE };
+        (is_over || self.coordinator.has_former_shares(chain)).then(|| why.to_owned())
     }
 
     /// The same for any member that is up, as far as is known here.
@@ -252,7 +258,7 @@ impl Context {
     /// Whether this member could sign with its whole key, as far as it knows: both its access to
     /// the key and its watermark work. If the key is split: whether its shares fit those of the others.
     pub(crate) fn is_key_ready(&self, chain: &ChainId) -> bool {
-        if self.coordinator.has_former_shares(chain) {
+        if self.participant.is_over(chain) || self.coordinator.has_former_shares(chain) {
             return false;
         }
         let is_hindered =

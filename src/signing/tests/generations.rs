@@ -130,6 +130,9 @@ fn a_vote_that_was_asked_for_with_shares_that_are_gone_since_is_signed_with_the_
     assert!(cluster.failures.contains(&Failure::OtherSetup), "it was asked for with the old ones");
     let reply = cluster.reply(id(1), asked).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
+    let own = cluster.nodes[&id(1)].engine.snapshot();
+    assert_eq!(own.chains[&chain()].unable, None);
+    assert!(own.reachable.values().all(|seen| seen.unable.is_empty()), "nobody is blamed");
     cluster.pass(Duration::from_secs(2));
     let seen = &cluster.nodes[&id(3)].engine.snapshot().reachable[&id(1)];
     assert_eq!(seen.key_ready.get(&chain()), Some(&true), "its shares are those of the others");
@@ -273,4 +276,23 @@ fn a_member_takes_over_what_others_have_signed_and_gives_former_shares_no_more()
     cluster.run();
     assert!(cluster.failures.contains(&Failure::OtherSetup), "{:?}", cluster.failures);
     assert_eq!(record(&cluster, 3).hrs(), Some(precommit(7, 1, 6).hrs()));
+}
+
+#[test]
+fn a_whole_key_signs_no_more_after_the_holders_of_its_shares_have_changed() {
+    for (members, signs) in [(3, false), (1, true)] {
+        let mut cluster = Cluster::whole(members);
+        assert!(cluster.signs(id(1), precommit(7, 1, 6)));
+        for member in 1..=u64::from(members.min(2)) {
+            let records = Vec::new();
+            cluster.input(id(member), Input::TakeOver { chain: chain(), records, lowest: 2 });
+        }
+        cluster.run();
+        let asked = cluster.ask(id(1), precommit(8, 1, 6), None);
+        cluster.pass(Duration::from_secs(2));
+        let verdict = cluster.reply(id(1), asked).map(|reply| reply.verdict);
+        assert_eq!(matches!(verdict, Some(Verdict::Signed(_))), signs, "{verdict:?}");
+        let unable = cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].unable.clone();
+        assert_eq!(unable.is_some_and(|why| why.contains("was split since")), !signs);
+    }
 }

@@ -12,7 +12,6 @@ use sha2::{Digest as _, Sha256};
 use crate::privval::{Dialect, Extension, Fields, RawAllowed, RawRefused, sign_bytes};
 use crate::protocol::{Approval, SessionId};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId};
-use crate::watermark::Watermarked;
 
 /// Hashed before the content, so that the hash in an approval is never equal to a hash for another
 /// purpose.
@@ -27,8 +26,6 @@ pub struct Approving {
     pub coordinator: MemberId,
     /// Each member that was asked, with its incarnation.
     pub asked: BTreeMap<MemberId, Incarnation>,
-    /// The number of approvals needed: ⌊n/2⌋+1.
-    pub needed: usize,
     /// The chain.
     pub chain: ChainId,
     /// The privval dialect, which also determines the raw bytes that this member may sign.
@@ -43,6 +40,24 @@ pub struct Approving {
     pub wants_vote: bool,
 }
 
+/// The receipt that this member has approved: its disk is current, its rule has agreed, and its watermark is on disk (I3).
+///
+/// ```
+/// # use cosigner_core::{approvals::OwnApproval, participant::Evidence};
+/// fn receipt(evidence: Evidence) -> OwnApproval { evidence.into_approval().unwrap() }
+/// ```
+/// ```compile_fail
+/// # use cosigner_core::{approvals::OwnApproval, participant::Evidence};
+/// fn receipt(evidence: Evidence) -> OwnApproval { OwnApproval { needed: 1, ..evidence.into_approval().unwrap() } }
+/// ```
+#[derive(Debug)]
+pub struct OwnApproval {
+    pub(crate) session: SessionId,
+    pub(crate) approval: Approval,
+    /// How many members must approve a use of the key: ⌊n/2⌋+1.
+    pub(crate) needed: usize,
+}
+
 /// Counts the approvals of one session.
 #[derive(Debug)]
 pub struct ApprovalSet {
@@ -51,6 +66,8 @@ pub struct ApprovalSet {
     vote: Vec<u8>,
     non_rp: Option<RawAllowed>,
     approved: BTreeSet<MemberId>,
+    /// Known as soon as this member has approved.
+    needed: Option<usize>,
 }
 
 /// The receipt that a quorum, including this member, has approved exactly these bytes in one session
@@ -131,7 +148,7 @@ impl ApprovalSet {
         let non_rp = raw.map(|raw| RawAllowed::non_rp_extension(dialect, raw)).transpose()?;
         let vote = sign_bytes(chain, fields);
         let content = content_hash(key, &vote, extension.as_ref());
-        Ok(Self { approving, content, vote, non_rp, approved: BTreeSet::new() })
+        Ok(Self { approving, content, vote, non_rp, approved: BTreeSet::new(), needed: None })
     }
 
     /// Adds the approval of another member. `member` is the one at the other end of the link.
@@ -151,21 +168,13 @@ impl ApprovalSet {
         Ok(())
     }
 
-    /// Adds this member's own approval, with the receipt that its watermark is on disk (I3).
+    /// Adds this member's own approval.
     /// Fails with [`ApprovalFault`]; it does not count then.
-    pub fn add_own(
-        &mut self,
-        session: SessionId,
-        approval: &Approval,
-        receipt: &Watermarked,
-    ) -> Result<(), ApprovalFault> {
-        let Approving { coordinator, chain, key, fields, .. } = &self.approving;
-        let me = *coordinator;
-        if !receipt.covers(chain, key, fields.hrs()) {
-            return Err(ApprovalFault::NotWatermarked);
-        }
-        self.check(me, session, approval)?;
+    pub fn add_own(&mut self, own: &OwnApproval) -> Result<(), ApprovalFault> {
+        let me = self.approving.coordinator;
+        self.check(me, own.session, &own.approval)?;
         self.approved.insert(me);
+        self.needed = Some(own.needed);
         Ok(())
     }
 
@@ -212,8 +221,7 @@ impl ApprovalSet {
     /// Returns the receipt if ⌊n/2⌋+1 members have approved, including this one (I7).
     /// Returns the unchanged set while approvals are missing.
     pub fn complete(self) -> Result<Approved, Box<Self>> {
-        let own = self.approved.contains(&self.approving.coordinator);
-        if !own || self.approved.len() < self.approving.needed {
+        if self.needed.is_none_or(|needed| self.approved.len() < needed) {
             return Err(Box::new(self));
         }
         let Approving { chain, fields, extension, wants_vote, .. } = &self.approving;

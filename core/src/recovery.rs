@@ -137,7 +137,8 @@ impl Recovery {
         for (member, incarnation) in answers.incarnations() {
             own.record_incarnation(member, incarnation);
         }
-        let writing = served.iter().map(|(chain, _)| chain.clone()).collect();
+        let writing =
+            served.iter().map(|(chain, _)| (chain.clone(), own.last_write(chain))).collect();
         Ok(Adopted { adoption: Adoption { writing, is_storing: true }, served, unserved })
     }
 

@@ -193,16 +193,16 @@ impl DiskAtStart<'_> {
 /// What a state recovery has found, on its way to the disk. Only [`Recovery::adopt`](crate::recovery::Recovery::adopt) begins one.
 #[derive(Debug)]
 pub struct Adoption {
-    /// Chains whose watermark files are being written.
-    pub(crate) writing: BTreeSet<ChainId>,
+    /// Chains whose watermark files are being written, with the sequence number of the write before.
+    pub(crate) writing: BTreeMap<ChainId, u64>,
     /// Whether incarnations and the watermarks of chains that are not served are being written.
     pub(crate) is_storing: bool,
 }
 
 impl Adoption {
-    /// A watermark is on disk. It must be that of the recovery, because a member writes no other meanwhile.
+    /// A watermark is on disk. A later one than before must be that of the recovery, because a member writes no other meanwhile.
     pub fn written(&mut self, receipt: &Watermarked) {
-        self.writing.remove(receipt.chain());
+        self.writing.retain(|chain, before| chain != receipt.chain() || receipt.seq() <= *before);
     }
 
     /// All else is on disk.

@@ -294,7 +294,7 @@ impl Coordinator {
                 self.settle_if_complete(&chain, id, present);
             }
             AnswerBody::Approval(approval) => {
-                self.approved(&chain, id, member, approval, evidence.into_receipt(), present);
+                self.approved(&chain, id, member, approval, evidence.into_approval(), present);
             }
             AnswerBody::Denied(denial) => {
                 let Some(session) = find(&mut self.chain_queues, &chain, id) else { return };

@@ -6,16 +6,22 @@
 #![allow(clippy::unwrap_used)]
 
 use std::collections::BTreeMap;
-use std::iter::once;
 use std::path::Path;
+use std::sync::Arc;
 
-use cosigner::backend::{ApprovalSet, Approved, Approving, content_hash};
-use cosigner::privval::{BlockId, Dialect, Extension, Fields, Vote, VoteKind, sign_bytes};
-use cosigner::protocol::{Approval, SessionId};
-use cosigner::types::{
-    ChainId, Height, Incarnation, MemberId, PublicKey, Round, Timestamp, UnixMillis,
+use cosigner_core::approvals::{ApprovalSet, Approved, Approving};
+use cosigner_core::frost::HedgeSecret;
+use cosigner_core::key::{ChainKey, WholeKeyInfo};
+use cosigner_core::participant::{Caller, Participant, Starting};
+use cosigner_core::privval::{BlockId, Dialect, Extension, Fields, Vote, VoteKind, sign_bytes};
+use cosigner_core::protocol::{ApprovalRequest, Carried, SessionId};
+use cosigner_core::state_current::StateCurrent;
+use cosigner_core::types::{
+    ChainId, Height, Incarnation, MemberId, PublicKey, Round, SetupHash, Threshold, Timestamp,
+    UnixMillis,
 };
-use cosigner::watermark::{Record, WatermarkFile};
+use cosigner_core::watermark::{JumpLimit, Record, WatermarkFile};
+use getrandom::SysRng;
 
 /// What was approved, and the bytes that are to be signed.
 pub struct Case {
@@ -37,22 +43,48 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
     });
     let now = UnixMillis(1_704_164_645_000);
     WatermarkFile::create(dir, &chain, &key.id(), &Record::never_signed(now)).unwrap();
-    let (mut file, _, _) = WatermarkFile::open(dir, &chain, &key.id()).unwrap();
-    let mark = cosigner::watermark::Mark::signed(fields.clone());
-    let receipt = file.write(&Record::at_mark(mark, now)).unwrap();
+    let (mut file, record, receipt) = WatermarkFile::open(dir, &chain, &key.id()).unwrap();
+
+    let (me, incarnation) = (MemberId::new(1).unwrap(), Incarnation { number: 1, id: [1; 16] });
+    let (session, setup) = (SessionId([7; 16]), SetupHash([0; 32]));
+    let whole = ChainKey::whole(WholeKeyInfo {
+        chain: chain.clone(),
+        public_key: key.clone(),
+        approvals: Threshold::ALONE,
+        setup,
+        members: [me].into(),
+        message_limit: None,
+    });
+    let starting = Starting {
+        key: Arc::new(whole.unwrap()),
+        record: Some(record),
+        receipt: Some(receipt),
+        height_jump: JumpLimit::default(),
+    };
+    let current = StateCurrent::alone([], &BTreeMap::new(), &BTreeMap::new()).ok();
+    let hedge = HedgeSecret::random(&mut SysRng).unwrap();
+    let mut own =
+        Participant::new(me, incarnation, BTreeMap::new(), current, hedge, vec![starting]);
 
     let vote = sign_bytes(&chain, &fields);
     let extension = extension.map(Extension::new);
     let extension_bytes = extension.as_ref().map(|it| it.sign_bytes(&chain, fields.hrs()));
-    let me = MemberId::new(1).unwrap();
-    let incarnation = Incarnation { number: 1, id: [1; 16] };
-    let session = SessionId([7; 16]);
-    let content = content_hash(&key.id(), &vote, extension.as_ref());
+    let asked = BTreeMap::from([(me, incarnation)]);
+    let request = ApprovalRequest {
+        session,
+        chain: chain.clone(),
+        key: key.id(),
+        setup,
+        fields: fields.clone(),
+        extension: extension.clone().map(Carried::Whole),
+        asked: asked.clone(),
+    };
+    let record = own.approval(Caller::Own, me, request, now).write.unwrap();
+    let (_, evidence) = own.written(&chain, file.write(&record).unwrap()).remove(0).into_parts();
     let mut set = ApprovalSet::new(Approving {
         session,
         coordinator: me,
-        asked: BTreeMap::from_iter(once((me, incarnation))),
-        needed: 1,
+        asked,
         chain,
         dialect: Dialect::default(),
         key: key.id(),
@@ -61,6 +93,6 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
         wants_vote: true,
     })
     .unwrap();
-    set.add_own(session, &Approval { coordinator: me, content, incarnation }, &receipt).unwrap();
+    set.add_own(&evidence.into_approval().unwrap()).unwrap();
     Case { approved: set.complete().unwrap(), vote, extension: extension_bytes }
 }

@@ -1,7 +1,6 @@
 use super::*;
 use crate::privval::{BlockId, Version, Vote, VoteKind};
-use crate::types::{Height, PublicKey, Round, Timestamp, UnixMillis};
-use crate::watermark::{Mark, Record, WatermarkFile};
+use crate::types::{Height, PublicKey, Round, Timestamp};
 
 const SESSION: SessionId = SessionId([1; 16]);
 const EXTENSION: &[u8] = b"an extension";
@@ -23,14 +22,6 @@ fn precommit(height: i64) -> Fields {
         block_id: BlockId::new(Some([0xaa; 32]), 7, Some([0xbb; 32])),
         timestamp: Timestamp::new(1_704_164_645, 6).unwrap(),
     })
-}
-
-/// The receipt of a write that covers these fields.
-fn watermarked(chain: &ChainId, key: &KeyId, fields: &Fields) -> Watermarked {
-    let home = tempfile::tempdir().unwrap();
-    let record = Record::at_mark(Mark::signed(fields.clone()), UnixMillis(0));
-    WatermarkFile::create(home.path(), chain, key, &record).unwrap();
-    WatermarkFile::open(home.path(), chain, key).unwrap().2
 }
 
 fn extension() -> Extension {
@@ -55,7 +46,6 @@ fn approving(members: u64) -> Approving {
         session: SESSION,
         coordinator: member(1),
         asked: (1..=members).map(|id| (member(id), incarnation(10 + id))).collect(),
-        needed: usize::try_from(members / 2 + 1).unwrap(),
         chain: chain(),
         dialect: Dialect::default(),
         key: key(),
@@ -76,14 +66,16 @@ fn bytes() -> (Vec<u8>, Vec<u8>) {
     (sign_bytes(&chain(), &precommit(5)), extension)
 }
 
-fn receipt() -> Watermarked {
-    watermarked(&chain(), &key(), &precommit(5))
+/// The own approval, where there are so many members.
+fn own(members: u64) -> OwnApproval {
+    let needed = usize::try_from(members / 2 + 1).unwrap();
+    OwnApproval { session: SESSION, approval: given(1), needed }
 }
 
 /// One approval short of a quorum of three, and complete with any other member's.
 fn almost() -> ApprovalSet {
     let mut set = ApprovalSet::new(approving(3)).unwrap();
-    set.add_own(SESSION, &given(1), &receipt()).unwrap();
+    set.add_own(&own(3)).unwrap();
     set
 }
 
@@ -99,7 +91,7 @@ fn refused(member: MemberId, session: SessionId, approval: &Approval) -> Approva
 fn a_quorum_with_the_own_approval_makes_a_receipt_of_exactly_the_bytes() {
     for (members, others) in [(1, 0), (2, 1), (3, 1), (4, 2), (5, 2), (7, 3)] {
         let mut set = ApprovalSet::new(approving(members)).unwrap();
-        set.add_own(SESSION, &given(1), &receipt()).unwrap();
+        set.add_own(&own(members)).unwrap();
         for other in 2..2 + others {
             set = *set.complete().unwrap_err();
             set.add(member(other), SESSION, &given(other)).unwrap();
@@ -120,17 +112,17 @@ fn a_quorum_without_the_own_approval_is_not_complete() {
     }
     assert_eq!(set.approved().len(), 2);
     let mut set = *set.complete().unwrap_err();
-    set.add_own(SESSION, &given(1), &receipt()).unwrap();
+    set.add_own(&own(3)).unwrap();
     set.complete().unwrap();
 }
 
 #[test]
 fn the_same_member_counts_once() {
     let mut set = ApprovalSet::new(approving(5)).unwrap();
-    set.add_own(SESSION, &given(1), &receipt()).unwrap();
+    set.add_own(&own(5)).unwrap();
     for _ in 0..5 {
         set.add(member(2), SESSION, &given(2)).unwrap();
-        set.add_own(SESSION, &given(1), &receipt()).unwrap();
+        set.add_own(&own(5)).unwrap();
     }
     assert!(set.complete().is_err());
 }
@@ -140,7 +132,10 @@ fn approvals_of_different_sessions_never_add_up() {
     let other = SessionId([2; 16]);
     assert_eq!(refused(member(2), other, &given(2)), ApprovalFault::OtherSession);
     let mut set = ApprovalSet::new(approving(1)).unwrap();
-    assert_eq!(set.add_own(other, &given(1), &receipt()), Err(ApprovalFault::OtherSession));
+    assert_eq!(
+        set.add_own(&OwnApproval { session: other, ..own(1) }),
+        Err(ApprovalFault::OtherSession)
+    );
     assert!(set.complete().is_err());
 }
 
@@ -196,22 +191,6 @@ fn another_life_of_a_member_does_not_count() {
 }
 
 #[test]
-fn the_own_approval_does_not_count_before_its_watermark_is_on_disk() {
-    let other_key = PublicKey::ed25519([8; 32]).id();
-    let other_chain = ChainId::new("other-chain").unwrap();
-    for receipt in [
-        watermarked(&chain(), &key(), &precommit(4)),
-        watermarked(&chain(), &other_key, &precommit(5)),
-        watermarked(&other_chain, &key(), &precommit(5)),
-    ] {
-        let mut set = ApprovalSet::new(approving(1)).unwrap();
-        let refused = set.add_own(SESSION, &given(1), &receipt);
-        assert_eq!(refused, Err(ApprovalFault::NotWatermarked));
-        assert!(set.complete().is_err());
-    }
-}
-
-#[test]
 fn the_own_approval_never_counts_as_another_members() {
     let mut set = ApprovalSet::new(approving(1)).unwrap();
     assert_eq!(set.add(member(1), SESSION, &given(1)), Err(ApprovalFault::NotWatermarked));
@@ -221,7 +200,7 @@ fn the_own_approval_never_counts_as_another_members() {
 #[test]
 fn the_vote_is_left_out_where_only_a_fresh_extension_is_wanted() {
     let mut set = ApprovalSet::new(Approving { wants_vote: false, ..approving(1) }).unwrap();
-    set.add_own(SESSION, &given(1), &receipt()).unwrap();
+    set.add_own(&own(1)).unwrap();
     let approved = set.complete().unwrap();
     let (_, extension) = bytes();
     assert_eq!(approved.vote(), None);
@@ -233,7 +212,7 @@ fn the_vote_is_left_out_where_only_a_fresh_extension_is_wanted() {
 fn without_an_extension_there_is_only_the_vote() {
     let mut set = ApprovalSet::new(Approving { extension: None, ..approving(1) }).unwrap();
     let content = content_hash(&key(), &bytes().0, None);
-    set.add_own(SESSION, &Approval { content, ..given(1) }, &receipt()).unwrap();
+    set.add_own(&OwnApproval { approval: Approval { content, ..given(1) }, ..own(1) }).unwrap();
     let approved = set.complete().unwrap();
     assert_eq!((approved.vote(), approved.extension()), (Some(bytes().0.as_slice()), None));
 }
@@ -247,7 +226,7 @@ fn a_receipt_holds_an_extension_without_replay_protection_only_where_the_setting
         let on = Approving { extension: extension.clone(), dialect: V2, ..approving(1) };
         let mut set = ApprovalSet::new(on).unwrap();
         let content = content_hash(&key(), &bytes().0, extension.as_ref());
-        set.add_own(SESSION, &Approval { content, ..given(1) }, &receipt()).unwrap();
+        set.add_own(&OwnApproval { approval: Approval { content, ..given(1) }, ..own(1) }).unwrap();
         let approved = set.complete().unwrap();
         assert_eq!(approved.non_rp(), Some(raw.as_bytes()));
         assert_eq!(approved.extension(), Some(bytes().1.as_slice()));

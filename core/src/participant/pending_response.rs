@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use tracing::debug;
 
+use crate::approvals::OwnApproval;
 use crate::frost::SigningPackage;
 use crate::key::ChainKey;
 use crate::privval::{Fields, sign_bytes};
@@ -47,8 +48,8 @@ pub(super) enum Payload {
 pub struct Evidence {
     /// The packages from which the shares were computed, for the aggregate of this node.
     pub(super) packages: Vec<(u32, SigningPackage)>,
-    /// The receipt that released an approval, for the approval set of this node.
-    pub(super) receipt: Option<Watermarked>,
+    /// An approval, for the approval set of this node.
+    approval: Option<OwnApproval>,
 }
 
 /// An answer that may leave, to another coordinator or to that of this node.
@@ -68,9 +69,9 @@ impl Evidence {
         Some(self.packages.swap_remove(index).1)
     }
 
-    /// The receipt that released an approval.
-    pub fn into_receipt(self) -> Option<Watermarked> {
-        self.receipt
+    /// The receipt of an approval.
+    pub fn into_approval(self) -> Option<OwnApproval> {
+        self.approval
     }
 }
 
@@ -91,7 +92,8 @@ impl PendingResponse {
         let mut evidence = Evidence::default();
         let body = match self.payload {
             Payload::Approval(approval) => {
-                evidence.receipt = Some(receipt.clone());
+                let (session, needed) = (self.session, usize::from(key.threshold.t()));
+                evidence.approval = Some(OwnApproval { session, approval, needed });
                 AnswerBody::Approval(approval)
             }
             Payload::Shares(made) => {

@@ -7,7 +7,9 @@ use super::Participant;
 use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{Elsewhere, JumpLimit, Record, Told, has_unconfirmed_limit, merge_records};
+use crate::watermark::{
+    Elsewhere, JumpLimit, Record, Told, Watermarked, has_unconfirmed_limit, merge_records,
+};
 
 impl Participant {
     /// This member's own incarnation.
@@ -72,6 +74,11 @@ impl Participant {
     pub fn is_durable(&self, chain: &ChainId, hrs: Hrs) -> bool {
         let Some(state) = self.chains.get(chain) else { return true };
         state.stopped || state.covers(hrs)
+    }
+
+    /// The sequence number of the last write that has returned; 0 if the file is damaged.
+    pub(crate) fn last_write(&self, chain: &ChainId) -> u64 {
+        self.chains.get(chain).and_then(|state| state.receipt.as_ref()).map_or(0, Watermarked::seq)
     }
 
     /// Chains whose files cannot be read, with their keys.

@@ -94,3 +94,20 @@ fn the_receipt_of_a_node_alone_counts_for_no_key_of_a_cluster() {
     assert!(receipt.covers(&key(1)));
     assert!(!receipt.covers(&key(3)));
 }
+
+#[test]
+fn the_receipt_of_an_earlier_write_ends_no_recovery() {
+    use super::Adoption;
+    use crate::types::{KeyId, UnixMillis};
+    use crate::watermark::{Record, WatermarkFile};
+    let dir = tempfile::tempdir().unwrap();
+    let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+    let record = Record::never_signed(UnixMillis(1));
+    WatermarkFile::create(dir.path(), &chain, &key, &record).unwrap();
+    let (mut file, _, earlier) = WatermarkFile::open(dir.path(), &chain, &key).unwrap();
+    let mut adoption = Adoption { writing: [(chain, earlier.seq())].into(), is_storing: false };
+    adoption.written(&earlier);
+    assert!(adoption.complete().is_none());
+    adoption.written(&file.write(&record).unwrap());
+    assert!(adoption.complete().is_some());
+}

@@ -15,7 +15,7 @@ use crate::protocol::{
 use crate::signing::verified;
 use crate::signing::verified::Made;
 use crate::types::{ChainId, MemberId};
-use crate::watermark::Watermarked;
+use cosigner_core::approvals::OwnApproval;
 
 /// Most approval sessions for one request. Limits the writes and messages that it causes.
 const MOST_SESSIONS: u32 = 12;
@@ -45,8 +45,7 @@ impl Coordinator {
             }
         }
         session.hedge_at = None;
-        let needed = usize::from(session.key.threshold.t());
-        let is_enough = asked.len() >= needed;
+        let is_enough = asked.len() >= usize::from(session.key.threshold.t());
         // This member must approve too. A request of its own validator can wait for more members. A
         // forwarded one is returned, because its sender can ask others.
         if !asked.contains_key(&me) && (is_enough || session.is_forwarded()) {
@@ -63,7 +62,6 @@ impl Coordinator {
             session: id,
             coordinator: me,
             asked: asked.clone(),
-            needed,
             chain: chain.clone(),
             dialect: key.dialect,
             key: key.id,
@@ -153,17 +151,15 @@ impl Coordinator {
         id: SessionId,
         member: MemberId,
         approval: Approval,
-        receipt: Option<Watermarked>,
+        own: Option<OwnApproval>,
         present: Present<'_>,
     ) {
-        let me = self.member_table.me();
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
         let Some(open) = &mut session.approvals else { return };
         let Some(mut set) = open.set.take() else { return };
-        let counted = match (&receipt, member == me) {
-            // I3: this member's own approval counts only with the receipt of its write.
-            (Some(receipt), true) => set.add_own(id, &approval, receipt),
-            _ => set.add(member, id, &approval),
+        let counted = match own {
+            Some(own) => set.add_own(&own),
+            None => set.add(member, id, &approval),
         };
         if let Err(why) = counted {
             debug!(%chain, %member, %why, "an approval does not count");

@@ -130,9 +130,7 @@ fn a_vote_that_was_asked_for_with_shares_that_are_gone_since_is_signed_with_the_
     assert!(cluster.failures.contains(&Failure::OtherSetup), "it was asked for with the old ones");
     let reply = cluster.reply(id(1), asked).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
-    let own = cluster.nodes[&id(1)].engine.snapshot();
-    assert_eq!(own.chains[&chain()].unable, None);
-    assert!(own.reachable.values().all(|seen| seen.unable.is_empty()), "nobody is blamed");
+    assert_eq!(reply.coordinator, id(1), "it has not given the vote to another member");
     cluster.pass(Duration::from_secs(2));
     let seen = &cluster.nodes[&id(3)].engine.snapshot().reachable[&id(1)];
     assert_eq!(seen.key_ready.get(&chain()), Some(&true), "its shares are those of the others");

@@ -33,7 +33,7 @@ mod tests_support;
 
 use crate::types::PublicKey;
 
-pub use cosigner_core::approvals::{ApprovalSet, Approved, Approving, content_hash};
+pub use cosigner_core::approvals::{ApprovalSet, Approved, Approving};
 pub use fault::KeyFault;
 #[cfg(fuzzing)]
 #[doc(hidden)]

@@ -25,7 +25,7 @@ pub use findings::{Timeline, judge, refusal_status};
 pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_last;
-pub use metrics::{Description, Sample, descriptions};
+pub use metrics::{Metric, Sample, descriptions};
 pub use request_stats::{Answered, RequestStats};
 pub use rpc::Comparison;
 pub use server::serve;

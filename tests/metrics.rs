@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape};
 use crate::support::wait;
-use cosigner::ops::{Description, descriptions};
+use cosigner::ops::{Metric, descriptions};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -137,7 +137,8 @@ fn signs(asker: &mut Asker, ask: &Ask) {
 /// As docs/metrics.md shows it.
 fn table() -> String {
     let mut table = String::from("| metric | type | labels | what it says |\n|---|---|---|---|\n");
-    for Description { name, kind, labels, help } in descriptions() {
+    for &Metric { name, kind, labels, help, .. } in descriptions() {
+        let kind = kind.as_str();
         let total = if kind == "counter" { "_total" } else { "" };
         let labels: Vec<String> = labels.iter().map(|label| format!("`{label}`")).collect();
         let labels = if labels.is_empty() { "–".to_owned() } else { labels.join(", ") };
@@ -231,7 +232,7 @@ fn counters_of_a_node_alone_add_up_to_what_its_validator_asked() {
     scrape.is("cosigner_validator_losses_total", &validator, 0.0);
 
     let exported: BTreeMap<String, String> =
-        descriptions().map(|it| (it.name.to_owned(), it.kind.to_owned())).collect();
+        descriptions().map(|it| (it.name.to_owned(), it.kind.as_str().to_owned())).collect();
     assert_eq!(scrape.types, exported);
     status_has_every_field(&cluster.status(1), &["/chains/0/last_signed/at"]);
     cluster.terminate(1);

@@ -130,7 +130,6 @@ mod tests {
         };
         let ids = (2..).map(|id| MemberId::new(id).unwrap());
         Snapshot {
-            leader: None,
             reachable: ids.zip(others.iter().map(seen)).collect(),
             incarnation: Incarnation { number: 1, id: [1; 16] },
             incarnations: BTreeMap::new(),

@@ -93,7 +93,6 @@ mod tests {
         let id = |member| MemberId::new(member).unwrap();
         let begun = |number| Incarnation { number, id: [7; 16] };
         let knows = |own, other: (u64, u64)| Snapshot {
-            leader: None,
             reachable: BTreeMap::new(),
             incarnation: begun(own),
             incarnations: BTreeMap::from([(id(other.0), begun(other.1))]),

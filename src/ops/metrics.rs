@@ -36,24 +36,15 @@ pub struct Sample {
     pub compared: BTreeMap<ChainId, BTreeMap<InBlock, u64>>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Description {
-    pub name: &'static str,
-    /// `counter`, `gauge` or `histogram`.
-    pub kind: &'static str,
-    pub labels: &'static [&'static str],
-    pub help: &'static str,
-}
-
 type Labels = &'static [&'static str];
 type Rows = Box<dyn Fn(&Sample) -> Vec<Row> + Send + Sync>;
 
-struct Metric {
+pub struct Metric {
     /// The name, for counters without `_total`.
-    name: &'static str,
-    kind: MetricType,
-    labels: Labels,
-    help: &'static str,
+    pub name: &'static str,
+    pub kind: MetricType,
+    pub labels: Labels,
+    pub help: &'static str,
     rows: Rows,
 }
 
@@ -68,11 +59,8 @@ enum Value {
 }
 
 /// All exported metrics, in the order of the export.
-pub fn descriptions() -> impl Iterator<Item = Description> {
-    TABLE.iter().map(|metric| {
-        let Metric { name, labels, help, .. } = *metric;
-        Description { name, kind: metric.kind.as_str(), labels, help }
-    })
+pub fn descriptions() -> impl Iterator<Item = &'static Metric> {
+    TABLE.iter()
 }
 
 pub(super) fn render(sample: Sample) -> Result<String, fmt::Error> {

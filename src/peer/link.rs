@@ -158,6 +158,7 @@ impl Link {
     }
 
     /// Ends the link. Its `Down` follows at once.
+    #[cfg(test)]
     pub fn close(&self) {
         self.end(&CloseReason::Closed);
     }

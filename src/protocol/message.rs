@@ -169,6 +169,7 @@ pub struct Report {
     pub now: UnixMillis,
 }
 
+#[cfg(test)]
 impl Report {
     /// Of a member that can sign, knows of no signature, and says no more than 0.2.0 did.
     pub const fn of(chain: ChainId, key: KeyId) -> Self {

@@ -786,7 +786,6 @@ impl<R: TryCryptoRng> Engine<R> {
         };
         let recorded = cx.incarnations.iter();
         Snapshot {
-            leader: cx.leader,
             reachable: cx
                 .peers
                 .iter()

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cosigner::privval::proto::message::Sum;
 use cosigner::privval::{BlockId, Fields, VoteKind};
-use cosigner::types::PublicKey;
+use cosigner::types::{PublicKey, Signature, Verifier};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -122,12 +122,11 @@ impl Asker {
     /// Asks, and asks again as CometBFT does, until `limit` has passed.
     pub fn ask(&mut self, ask: &Ask, limit: Duration) -> Ending {
         let (chain, extension) = (self.node.chain().to_owned(), ask.extension.as_deref());
-        let request = match &ask.non_rp {
-            Some(raw) => {
-                content::request_v2(&chain, &ask.fields, extension.unwrap_or_default(), raw)
-            }
-            None => content::request(&chain, &ask.fields, extension),
-        };
+        let extension = extension.or(ask.non_rp.as_ref().map(|_| &[][..]));
+        let mut request = content::request(&chain, &ask.fields, extension);
+        if let (Sum::SignVoteRequest(asked), Some(raw)) = (&mut request, &ask.non_rp) {
+            asked.vote.as_mut().unwrap().non_rp_extension.clone_from(raw);
+        }
         let asked = self.node.ask_for(request);
         let Ok(asked) = self.runtime.block_on(async { timeout(limit, asked).await }) else {
             // A late reply would be taken for the next one.
@@ -176,13 +175,17 @@ impl Asker {
     fn verify(&self, ask: &Ask, signed: content::Signed) -> Ending {
         let key = self.public_key.as_ref().expect("verify_with comes before ask");
         let (chain, extension) = (self.node.chain(), ask.extension.as_deref());
-        let verified = match &ask.non_rp {
-            Some(raw) => {
-                let both = (extension.unwrap_or_default(), raw.as_slice());
-                content::verify_v2(chain, key, &ask.fields, both, &signed)
+        // An extension of v2 has two signatures.
+        let (mut first, mut extension) = (signed.clone(), extension);
+        if let Some(raw) = &ask.non_rp {
+            let second =
+                Signature::new(key.algorithm(), std::mem::take(&mut first.non_rp_signature));
+            if !Verifier::new(key).unwrap().accepts(raw, &second) {
+                return Ending::Invalid("wrong signature of the extension's raw bytes".to_owned());
             }
-            None => content::verify(chain, key, &ask.fields, extension, &signed),
-        };
+            extension.get_or_insert_default();
+        }
+        let verified = content::verify(chain, key, &ask.fields, extension, &first);
         match verified {
             Ok(()) => Ending::Signed(signed),
             Err(error) => Ending::Invalid(error.to_string()),

@@ -169,31 +169,6 @@ pub fn outcome(reply: Option<Sum>) -> Result<Outcome, Fault> {
     }
 }
 
-/// The same with bytes without replay protection, as v2 sends it.
-pub fn request_v2(chain: &str, fields: &Fields, extension: &[u8], non_rp: &[u8]) -> Sum {
-    let mut request = request(chain, fields, Some(extension));
-    if let Sum::SignVoteRequest(proto::SignVoteRequest { vote: Some(vote), .. }) = &mut request {
-        vote.non_rp_extension = non_rp.to_vec();
-    }
-    request
-}
-
-/// As [`verify`], for an extension of v2: both signatures must be there.
-pub fn verify_v2(
-    chain: &str,
-    key: &PublicKey,
-    fields: &Fields,
-    (extension, non_rp): (&[u8], &[u8]),
-    signed: &Signed,
-) -> Result<(), WrongSignature> {
-    let first = Signed { non_rp_signature: Vec::new(), ..signed.clone() };
-    verify(chain, key, fields, Some(extension), &first)?;
-    match valid(key, non_rp, &signed.non_rp_signature) {
-        true => Ok(()),
-        false => Err(wrong("vote extension", fields)),
-    }
-}
-
 /// Checks a reply over the bytes that the node builds from what it asked: a vote with the returned
 /// timestamp, a proposal with its own.
 pub fn verify(

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use ed25519_dalek::SigningKey;
 use prost::Message as _;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::time::timeout;
 
@@ -145,10 +145,6 @@ impl Wire {
     pub async fn receive_raw(&mut self) -> Result<Vec<u8>, Fault> {
         let received = timeout(READ_WRITE, self.reader.read()).await;
         received.map_err(|_| Fault::Timeout)??.ok_or(Fault::EndOfStream)
-    }
-
-    pub async fn end(&mut self) -> io::Result<()> {
-        self.writer.shutdown().await
     }
 }
 

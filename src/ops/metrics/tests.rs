@@ -91,7 +91,8 @@ fn sample(chain: &str, validator: &str) -> Sample {
 #[test]
 fn every_metric_is_in_the_text_with_its_type_and_its_unit_in_the_name() {
     let text = render(sample("c", "unix:///s")).unwrap();
-    for Description { name, kind, help, .. } in descriptions() {
+    for Metric { name, kind, help, .. } in descriptions() {
+        let kind = kind.as_str();
         assert!(text.contains(&format!("# HELP {name} {help}\n# TYPE {name} {kind}\n")), "{name}");
         assert!(name.starts_with("cosigner_") && !name.ends_with("_total"), "{name}");
         assert!(kind != "histogram" || name.ends_with("_seconds"), "{name}");

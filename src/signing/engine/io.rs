@@ -283,8 +283,6 @@ impl Cause {
 /// What `/status` shows of the signing engine.
 #[derive(Clone, Debug)]
 pub struct Snapshot {
-    /// The leader to which this node routes requests.
-    pub leader: Option<MemberId>,
     /// Members with a live link.
     pub reachable: BTreeMap<MemberId, PeerSnapshot>,
     pub incarnation: Incarnation,

@@ -221,7 +221,8 @@ impl ApprovalSet {
     /// Returns the receipt if ⌊n/2⌋+1 members have approved, including this one (I7).
     /// Returns the unchanged set while approvals are missing.
     pub fn complete(self) -> Result<Approved, Box<Self>> {
-        if self.needed.is_none_or(|needed| self.approved.len() < needed) {
+        let is_enough = |needed: usize| self.approved.len() >= needed;
+        if !self.needed.is_some_and(is_enough) {
             return Err(Box::new(self));
         }
         let Approving { chain, fields, extension, wants_vote, .. } = &self.approving;

@@ -38,6 +38,7 @@ mod service;
 mod share_answers;
 mod share_calls;
 mod share_maker;
+mod signals;
 mod signing_thread;
 mod start;
 mod startup_check;

@@ -103,6 +103,8 @@ pub struct Home {
     pub dir: PathBuf,
     pub incarnations: StoredIncarnations,
     pub keys: KeyShares,
+    /// How often the last process has written a watermark that it did not serve. No boot record sees that.
+    pub unseen_writes: u64,
     key: KeyId,
 }
 
@@ -125,7 +127,7 @@ impl Home {
             WatermarkFile::create(&dir, chain(), &key, &record).unwrap();
         }
         let incarnations = StoredIncarnations::new(own, false);
-        Self { member, dir, incarnations, keys, key }
+        Self { member, dir, incarnations, keys, unseen_writes: 0, key }
     }
 
     /// The same disk once more, in another place.
@@ -134,6 +136,7 @@ impl Home {
         let cloned = Self {
             member: self.member,
             dir,
+            unseen_writes: self.unseen_writes,
             incarnations: self.incarnations.clone(),
             keys: self.keys.clone(),
             key: self.key,

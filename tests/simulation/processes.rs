@@ -9,6 +9,9 @@ use super::share_maker::share_maker;
 use super::start::{Beginning, Begun, NotBegun};
 use super::world::{Event, Pid, Process, World};
 
+/// With the write of a start, more than a boot record lets pass.
+const MANY_UNSEEN_WRITES: u64 = 8;
+
 impl World {
     pub fn start(&mut self, seat: usize) {
         self.seats[seat].starting = false;
@@ -65,8 +68,10 @@ impl World {
         // Whoever may not know what another signer has signed asks the others.
         let watermark = self.homes[self.seats[seat].home].watermark();
         let is_handed_over = watermark.is_some_and(|it| it.record.elsewhere().is_some());
+        // So does one whose file could be that of another member, for all that its boot record has seen.
+        let unseen = std::mem::take(&mut self.homes[self.seats[seat].home].unseen_writes);
         match self.oracle.expected(seat) {
-            Some(true) if !is_state_current && !is_handed_over => {
+            Some(true) if !is_state_current && !is_handed_over && unseen < MANY_UNSEEN_WRITES => {
                 let promise = format!("member {member} is restarted in one boot and asks nobody");
                 self.broke(promise, None);
             }

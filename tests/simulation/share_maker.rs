@@ -224,7 +224,9 @@ impl HomeVault {
         self.outside.with(count).await;
         let serves = self.serves;
         let changed = move |home: &mut Home| {
-            let done = change(home)?;
+            let writes = |home: &Home| home.watermark().map_or(0, |stored| stored.seq);
+            let (before, done) = (writes(home), change(home)?);
+            home.unseen_writes += writes(home) - before;
             let record = home.watermark().map(|stored| stored.record);
             let input = match serves {
                 true => home.keys.given(),

@@ -23,6 +23,7 @@ mod member;
 mod overrides;
 mod peer_id;
 mod provision;
+mod reload;
 mod reshare;
 mod running;
 mod share;
@@ -83,6 +84,7 @@ enum Command {
     Doctor(doctor::Args),
     Explain(explain::Args),
     Leader(leader::Args),
+    Reload(reload::Args),
     Drain(drain::Args),
     Reshare(reshare::Args),
     Localnet(localnet::Args),
@@ -197,6 +199,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Doctor(args) => doctor::run(&home()?, &args),
         Command::Explain(args) => explain::run(&home()?, &args),
         Command::Leader(args) => leader::run(&home()?, &args),
+        Command::Reload(args) => reload::run(&home()?, &args),
         Command::Drain(args) => drain::run(&home()?, &args),
         Command::Localnet(args) => localnet::run(args),
         Command::Member(command) => member::run(&home()?, &command),

@@ -31,8 +31,8 @@ pub use key_shares::{
 pub use keys_secret::{open_keys, read_keys_secret};
 pub use load::{
     KnownMembers, LoadError, Loaded, LoadedChain, LoadedKey, LoadedService, LoadedServiceKey,
-    LoadedWatermark, Membership, TakenState, consensus_keys, identity_of, known_members, load,
-    read_beside, take_state,
+    LoadedWatermark, Membership, TakenState, check_beside, consensus_keys, identity_of,
+    known_members, load, load_with, take_state,
 };
 pub use lost_writes::{note_lost_writes, noted_lost_writes};
 use member_list::write_member_list;

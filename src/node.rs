@@ -34,6 +34,7 @@ mod member_keeper;
 mod observer;
 mod present;
 mod raft_transport;
+mod reload;
 mod service;
 mod share_answers;
 mod share_calls;
@@ -59,4 +60,6 @@ pub use lone_disk::{
     lone_writes, note_older_disk, record_lone_disk, renew_lone_disk,
 };
 pub use member_disk::{MemberDisk, keep_proof, member_disk, vouch_for_disk};
+pub use reload::{Origin, Reload};
+pub use signals::survive_hangup;
 pub use start::run;

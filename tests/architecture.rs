@@ -69,7 +69,7 @@ const CORE: [Module; 13] = [
     Module {
         name: "approvals",
         holds: "approvals for a whole key, and the receipt that a complete set of them makes",
-        uses: &["types", "privval", "watermark", "protocol"],
+        uses: &["types", "privval", "protocol"],
     },
     Module {
         name: "state_current",

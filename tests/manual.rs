@@ -155,7 +155,7 @@ fn members_make_a_key_that_no_machine_ever_holds() {
         assert!(machines.run(machine, list).contains(number), "{number}");
         let file = "/var/lib/cosigner/cosigner.toml";
         let append = format!("cat >> {file} <<'END'\n\n{settings}END\n");
-        machines.run(machine, &format!("{append}systemctl restart cosigner"));
+        machines.run(machine, &format!("{append}systemctl reload cosigner"));
         machines.wait_ready(machine);
     }
     assert_signs_after(&mut validator, 1);
@@ -195,18 +195,20 @@ fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certifica
     machines.wait_ready("10.0.0.11");
     assert!(machines.path("10.0.0.11", "usr/local/bin/cosigner").exists());
     assert!(machines.run("10.0.0.11", &page.take("curl")).contains("200 OK"));
+    let reload = page.take("sudo -u cosigner cosigner reload");
+    assert!(machines.run("10.0.0.11", &reload).contains("nothing has changed"));
     let moved = page.take("sudo -u cosigner sed").replace("10.0.0.99", "10.0.0.12");
     machines.run("10.0.0.11", &moved);
     machines.wait_ready("10.0.0.11");
     let begins =
         ["renew", "accept", "use"].map(|it| format!("sudo -u cosigner cosigner certificate {it}"));
-    let [renew, accept, restart] = begins.map(|begins| page.take(&begins));
+    let [renew, accept, use_it] = begins.map(|begins| page.take(&begins));
     let said = machines.run("10.0.0.12", &renew);
     let certificate = said.lines().next().unwrap().rsplit(' ').next().unwrap();
     for machine in ["10.0.0.11", "10.0.0.13"] {
         machines.run(machine, &accept.replace("sha256:…", certificate));
     }
-    machines.run("10.0.0.12", &restart);
+    machines.run("10.0.0.12", &use_it);
     machines.wait_ready("10.0.0.12");
     assert_signs_after(&mut validator, LAST);
 }
@@ -244,7 +246,7 @@ fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
     assert!(renewed.contains("2-of-3, generation 3"), "{renewed}");
     let validators = page::block("docs/members-first.md", "[[validator]]");
     let file = "/var/lib/cosigner/cosigner.toml";
-    let append = format!("cat >> {file} <<'END'\n\n{validators}END\nsystemctl restart cosigner");
+    let append = format!("cat >> {file} <<'END'\n\n{validators}END\nsystemctl reload cosigner");
     machines.run("10.0.0.13", &append);
     machines.wait_ready("10.0.0.13");
     machines.stop("10.0.0.11");

@@ -53,6 +53,7 @@ mod real_node;
 mod recovery;
 mod recovery_state;
 mod released;
+mod reload;
 mod renewal;
 mod reshare;
 mod rule_battery;

@@ -5,9 +5,10 @@ use std::os::unix::net::UnixDatagram;
 use std::time::Duration;
 
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::holders::reload;
 
 #[test]
-fn systemd_is_told_of_the_start_of_each_answer_and_of_the_stop() {
+fn systemd_is_told_of_the_start_of_each_answer_of_a_reload_and_of_the_stop() {
     let mut cluster = Cluster::new(Shape::file(1));
     let path = cluster.directory().join("notify");
     let systemd = UnixDatagram::bind(&path).unwrap();
@@ -26,6 +27,18 @@ fn systemd_is_told_of_the_start_of_each_answer_and_of_the_stop() {
         let answer = told();
         assert!(answer.contains("WATCHDOG=1") && answer.contains("STATUS=single, "), "{answer}");
     }
+
+    // After `STOPPING=1` it would wait for the end of the process.
+    let settings = cluster.home(1).join("cosigner.toml");
+    fs::write(
+        &settings,
+        fs::read_to_string(&settings).unwrap().replace("[ops]", "[ops]\nhosts = []"),
+    )
+    .unwrap();
+    reload(&cluster, 1);
+    let said: String =
+        std::iter::repeat_with(&mut told).take_while(|it| it.trim() != "READY=1").collect();
+    assert!(said.contains("RELOADING=1") && !said.contains("STOPPING"), "{said}");
 
     cluster.terminate(1);
     while told().trim() != "STOPPING=1" {}

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 
 use super::Failure;
 use super::leader::member;
+use super::reload::reload;
 use super::running::change_in_node;
 use crate::doctor::refusing_members;
 use crate::fs::remove_secret;
@@ -11,14 +12,14 @@ use crate::home::{
     Home, HomeError, KnownMembers, create_next_certificate, known_members, read_certificate_key,
     use_next_certificate, write_certificates,
 };
-use crate::node::{CertificateChange, ControlRequest};
+use crate::node::{CertificateChange, ControlRequest, Reload};
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, MemberId, name_members};
 
 /// The certificates by which cosigners recognise each other, and how to renew them
 ///
-/// A member gets a new certificate and key without a stop, in four steps: `renew` on the member, `accept` on each
-/// other one, `use` on the member, and a restart of the member. Each step can be repeated, and until `use` all can
+/// A member gets a new certificate and key without a stop, in three steps: `renew` on the member, `accept` on each
+/// other one, and `use` on the member. Each step can be repeated, and until `use` all can
 /// be taken back with `cancel`. Shares, watermarks and cluster.toml stay as they are.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Example:\n  cosigner certificate show --home /var/lib/cosigner")]
@@ -63,9 +64,9 @@ pub(super) struct AcceptArgs {
     certificate: CertificatePin,
 }
 
-/// Use the next certificate of this member from its next start on
+/// Use the next certificate of this member
 ///
-/// First asks all other members whether they accept it. Restart this node afterwards. Works while the node runs.
+/// First asks all other members whether they accept it. A node that runs then starts anew with it, as after `cosigner reload`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -170,8 +171,8 @@ fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<S
     let KnownMembers { me, cluster, certificates } = known;
     let Some(next) = next(home)? else {
         return Err(Failure::usage(
-            "there is no next certificate: `cosigner certificate renew` makes one. If `use` has run already, only the \
-             restart of this node is left",
+            "there is no next certificate: `cosigner certificate renew` makes one. If `use` has run already, at most \
+             `cosigner reload` is left",
         ));
     };
     let pin = next.pin();
@@ -190,9 +191,16 @@ fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<S
     }
     let path = home.certificate_key();
     use_next_certificate(home).map_err(Failure::could_not("write", &path))?;
+    let when = match home.lock().map(drop).map_err(|_| reload(home, Reload::Asked)) {
+        Ok(()) => format!("This member uses {pin} from its next start on"),
+        Err(Ok(_)) => format!("This member uses {pin} now"),
+        Err(Err(Failure { message, .. })) => {
+            crate::cli::note(format_args!("{}", super::shown(&message)));
+            format!("This member uses {pin} as soon as it has started anew")
+        }
+    };
     Ok(format!(
-        "Restart this node now: it uses {pin} from then on, and the others refuse the former certificate.\n\
-         Then back up {}.\n",
+        "{when}. From then on the others refuse the former certificate.\nBack up {}.\n",
         path.display()
     ))
 }

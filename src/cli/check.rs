@@ -12,7 +12,7 @@ use crate::backend::KeyFault;
 use crate::config::{KeySource, Settings};
 use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
-    load, read_beside,
+    check_beside, load,
 };
 use crate::node::{NodeError, check_disk_of};
 use crate::privval::Version;
@@ -46,8 +46,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let overrides = args.overrides.overrides();
     let mut loaded = match load(home, &overrides) {
         Err(LoadError::Home(HomeError::InUse { .. })) => {
-            read_beside(home, &overrides)?;
-            warn_of_doubts(&home.settings(&overrides)?);
+            let settings = home.settings(&overrides)?;
+            check_beside(home, &settings)?;
+            warn_of_doubts(&settings);
             return super::print(&summary_beside_node(home));
         }
         other => other?,
@@ -84,7 +85,8 @@ fn warn_of_doubts(settings: &Settings) {
     super::warn(&doubts.chain(expiry).collect::<Vec<_>>());
 }
 
-pub(super) const REPLACE_CERTIFICATE: &str = "replace the file of tls_cert, and restart";
+pub(super) const REPLACE_CERTIFICATE: &str =
+    "replace the file of tls_cert, and run `cosigner reload`";
 
 /// What is to be said of the age of the certificate of `[service]`.
 pub(super) fn service_expiry(settings: &Settings) -> Option<String> {
@@ -96,8 +98,8 @@ pub(super) fn service_expiry(settings: &Settings) -> Option<String> {
 fn summary_beside_node(home: &Home) -> String {
     format!(
         "The files in {home} are fit for the next start: cosigner.toml, cluster.toml and the modes were checked.\n\
-         A node runs with this home. It goes on with the settings that it was started with, and its keys, state and \
-         addresses were not looked at.\n",
+         A node runs with this home. It goes on with the settings that it was started with until `cosigner reload`, and its \
+         keys, state and addresses were not looked at.\n",
         home = home.root().display()
     )
 }

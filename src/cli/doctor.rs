@@ -16,8 +16,8 @@ use crate::doctor::{
     reach_members,
 };
 use crate::home::{
-    BootRecordPlaces, Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, load,
-    read_beside,
+    BootRecordPlaces, Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, check_beside,
+    load,
 };
 use crate::node::check_disk_of;
 use crate::ops::{Status, VERSION};
@@ -157,7 +157,8 @@ impl Report {
 
     /// Another process has the home: a node, or a command that will soon have ended.
     fn beside_node(&mut self, home: &Home, args: &RunningArgs) {
-        match read_beside(home, &Overrides::default()) {
+        let settings = home.settings(&Overrides::default()).map_err(LoadError::from);
+        match settings.and_then(|settings| check_beside(home, &settings)).map(drop) {
             Ok(()) => {
                 let text = "cosigner.toml, cluster.toml and the modes are fit for the next start";
                 self.findings.push(Finding::ok(HOME, text));

@@ -62,7 +62,7 @@ pub(super) fn next_steps(chain: &str) -> String {
         "\n\
          Next, on each cosigner:\n\
          1. Add a [[validator]] for chain {chain} to cosigner.toml, where its [[chain]] is now.\n\
-         2. Restart, one cosigner after the other: sudo systemctl restart cosigner\n\
+         2. Let it read that: sudo systemctl reload cosigner\n\
          3. Back up keys/, never state/.\n"
     )
 }

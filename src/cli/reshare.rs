@@ -9,10 +9,11 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use super::Failure;
 use super::address::{chain_id, host_port};
 use super::leader::member;
+use super::reload::reload;
 use super::running::no_reply;
 use crate::config::HostPort;
 use crate::home::Home;
-use crate::node::{ControlReply, ControlRequest, MadeShares, NodeCall};
+use crate::node::{ControlReply, ControlRequest, MadeShares, NodeCall, Reload};
 use crate::types::{ChainId, MemberId, PublicKey};
 
 /// How long the node may take between two replies. All members write to their disks, and ask all others.
@@ -131,7 +132,17 @@ pub(super) fn follow(
                 crate::cli::note(format_args!("{}", super::shown(&what)))
             }
             Some(ControlReply::Shares(shares)) => made.push(shares),
-            Some(ControlReply::Finished) => return Ok(made),
+            Some(ControlReply::Finished) => {
+                if !made.is_empty()
+                    && let Err(Failure { message, .. }) = reload(home, Reload::ForShares)
+                {
+                    crate::cli::note(format_args!(
+                        "this member does not use its share yet: {}",
+                        super::shown(&message)
+                    ));
+                }
+                return Ok(made);
+            }
             Some(ControlReply::Failed { why }) => {
                 return Err(Failure::failed(format!("{why}. {after_failure}")));
             }

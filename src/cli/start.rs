@@ -11,10 +11,10 @@ use tracing::warn;
 
 use super::overrides::OverrideArgs;
 use super::{Failure, variables};
-use crate::config::{ConfigError, LogFormat, Overrides, Settings};
-use crate::home::{Home, HomeError, LoadError, Loaded, load};
+use crate::config::{ConfigError, LogFormat, Settings};
+use crate::home::{Home, HomeError, LoadError, Loaded, load_with};
 use crate::keystore::remove_former;
-use crate::node::{self, leave_out_all, note_older_disk};
+use crate::node::{self, Origin, leave_out_all, note_older_disk, survive_hangup};
 use crate::ops::{LogError, LogStyle, init_log};
 
 /// What is enough for all chains and cosigners, whoever else connects.
@@ -29,7 +29,7 @@ const COMMAND_ENDS: Duration = Duration::from_secs(2);
 /// Run the node until SIGTERM or SIGINT
 ///
 /// Checks the home, connects to the validators and the other cosigners, and signs. When it is stopped, it
-/// finishes what it is signing first.
+/// finishes what it is signing first. SIGHUP does what `cosigner reload` does.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -46,11 +46,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    // Whatever ends this start, and mends that: an older disk is refused after a reboot, too.
-    start(home, args).inspect_err(|_| note_older_disk(home))
-}
-
-fn start(home: &Home, args: &Args) -> Result<(), Failure> {
+    survive_hangup();
     if let Some(parent) = args.ends_with_parent {
         // Fails only for signals that there are not.
         let _ = set_parent_process_death_signal(Some(Signal::KILL));
@@ -59,10 +55,19 @@ fn start(home: &Home, args: &Args) -> Result<(), Failure> {
             return Ok(());
         }
     }
-    let overrides = args.overrides.overrides();
-    let settings = home.settings(&overrides).or_else(|why| left_out(home, why))?;
+    // Whatever ends this start, and mends that: an older disk is refused after a reboot, too.
+    let origin = Origin::read(home, args.overrides.overrides());
+    let mut origin = origin.inspect_err(|_| note_older_disk(home))?;
+    start(home, &mut origin).inspect_err(|failure| {
+        note_older_disk(home);
+        origin.go_back(&failure.message);
+    })
+}
+
+fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
+    let settings = origin.settings().or_else(|why| left_out(home, why))?;
     let warnings = variables::unread(&settings);
-    let log = settings.log;
+    let log = &settings.log;
     let style = match log.format {
         LogFormat::Text => LogStyle::Text,
         LogFormat::Json => LogStyle::Json,
@@ -87,19 +92,19 @@ fn start(home: &Home, args: &Args) -> Result<(), Failure> {
             "this process may open too few files: set LimitNOFILE=1024 in its unit (a container: --ulimit nofile=1024)"
         );
     }
-    let loaded = load_when_free(home, &overrides)?;
+    let loaded = load_when_free(home, &settings)?;
     // Only now: keys/ is whole, and nobody else uses this home.
     if let Err(why) = remove_former(&home.keys()) {
         warn!(%why, "`cosigner keys` was interrupted, and what it left could not be removed");
     }
-    Ok(node::run(loaded)?)
+    Ok(node::run(loaded, origin)?)
 }
 
 /// `doctor` and `config check` have the home for a moment. A start that was refused for that would not be repeated.
-fn load_when_free(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
+fn load_when_free(home: &Home, settings: &Settings) -> Result<Loaded, LoadError> {
     let began = Instant::now();
     loop {
-        match load(home, overrides) {
+        match load_with(home, settings.clone()) {
             Err(LoadError::Home(HomeError::InUse { .. })) if began.elapsed() < COMMAND_ENDS => {
                 std::thread::sleep(COMMAND_ENDS / 40);
             }

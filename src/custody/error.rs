@@ -87,8 +87,8 @@ pub enum CustodyError {
     NoWay,
     /// These have shares, and so many are needed that they are, too.
     #[error(
-        "{} not sign yet, and would be needed: restart {}, then run the same command again on every cosigner",
-        members_and_verb(.0, "does", "do"), if .0.len() == 1 { "it" } else { "them" }
+        "{} not sign yet, and would be needed: when {}, run the same command again on every cosigner",
+        members_and_verb(.0, "does", "do"), if .0.len() == 1 { "it does" } else { "they do" }
     )]
     Idle(Vec<MemberId>),
     /// The member that leads has to keep its share.

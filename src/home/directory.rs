@@ -137,9 +137,12 @@ impl Home {
     /// Reads `cosigner.toml` and lays flags and variables over it.
     /// The error names file, line and what to do.
     pub fn settings(&self, overrides: &Overrides) -> Result<Settings, ConfigError> {
-        let file = self.cosigner_toml();
-        // There may be a PIN in it.
-        let text = read(&file).map_err(|why| match why {
+        self.settings_in(&self.settings_text()?, overrides)
+    }
+
+    /// The text of `cosigner.toml`. There may be a PIN in it.
+    pub fn settings_text(&self) -> Result<Zeroizing<String>, ConfigError> {
+        read(&self.cosigner_toml()).map_err(|why| match why {
             ConfigError::Missing { .. } if self.member_key().exists() => {
                 ConfigError::Refused(format!(
                     "{}: this member has no list of members yet: run `cosigner member list` with the lines of all members",
@@ -147,8 +150,13 @@ impl Home {
                 ))
             }
             other => other,
-        })?;
-        let mut settings = Settings::parse(&text, &file, &self.root)?;
+        })
+    }
+
+    /// As [`Self::settings`], where the file has this text.
+    pub fn settings_in(&self, text: &str, overrides: &Overrides) -> Result<Settings, ConfigError> {
+        let file = self.cosigner_toml();
+        let mut settings = Settings::parse(text, &file, &self.root)?;
         // I7: without its [node] a member would use the whole key without anybody's approval.
         let of_member = [self.cluster_toml(), self.keys(), self.state_db()];
         if settings.node.is_none()

@@ -140,7 +140,11 @@ pub enum LoadedKey {
 /// key's own thread.
 /// The error says what is wrong in which file, and what to do.
 pub fn load(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
-    let settings = home.settings(overrides)?;
+    load_with(home, home.settings(overrides)?)
+}
+
+/// The same with settings that were read before.
+pub fn load_with(home: &Home, settings: Settings) -> Result<Loaded, LoadError> {
     home.check_modes(settings.node.is_some())?;
     let lock = home.lock()?;
     let (identity, needed) = (&settings.noise_identity, settings.uses_noise());
@@ -172,18 +176,18 @@ pub fn load(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
     Ok(Loaded { home: home.clone(), settings, membership, chains, noise_identity, service, lock })
 }
 
-/// Checks what people write in a home that a node runs with: settings, member list, modes.
-pub fn read_beside(home: &Home, overrides: &Overrides) -> Result<(), LoadError> {
-    let settings = home.settings(overrides)?;
+/// Checks what people write in a home that a node runs with: settings, member list, modes. Returns the list as a start would use it.
+pub fn check_beside(home: &Home, settings: &Settings) -> Result<Option<Cluster>, LoadError> {
     home.check_modes(settings.node.is_some())?;
+    let mut list = None;
     if let Some(node) = &settings.node {
-        let cluster = member_list(home, &settings)?;
+        let cluster = member_list(home, settings)?;
         certificates(home, &cluster, node.id)?;
-        moved(cluster, node, home)?;
+        list = Some(moved(cluster, node, home)?);
     }
     let (identity, needed) = (&settings.noise_identity, settings.uses_noise());
     noise_identity::for_start(identity, home.root(), needed)?;
-    Ok(())
+    Ok(list)
 }
 
 /// What a member knows of all members, without its keys and its state.

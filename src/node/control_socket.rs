@@ -23,8 +23,9 @@ use zeroize::Zeroizing;
 
 use self::line::{ANSWERING, MOST_BYTES, Near, to_line};
 use super::certificate_keeper::CertificateKeeper;
-use super::drain::{give_up_leadership, obstacle, with_findings};
+use super::drain::{give_up_leadership, obstacle};
 use super::member_keeper::MemberKeeper;
+use super::reload::Reloader;
 use super::share_maker::{ShareMaker, carry_out};
 use super::status_source::StatusSource;
 use crate::home::Home;
@@ -59,12 +60,19 @@ pub(super) struct ControlHandler {
     pub(super) drain: UnboundedSender<StdUnixStream>,
 }
 
-/// What a member of a cluster keeps with the others. A node alone has none of it.
-#[derive(Clone, Default)]
+/// What changes a node while it runs. A node alone has no certificates, shares or members.
+#[derive(Clone)]
 pub(super) struct Keepers {
     pub(super) certificates: Option<CertificateKeeper>,
     pub(super) shares: Option<Arc<ShareMaker>>,
     pub(super) members: Option<MemberKeeper>,
+    pub(super) reloader: Reloader,
+}
+
+impl Keepers {
+    pub(super) const fn alone(reloader: Reloader) -> Self {
+        Self { certificates: None, shares: None, members: None, reloader }
+    }
 }
 
 /// The connections of `cosigner drain`, which waits until this is dropped.
@@ -196,6 +204,8 @@ impl ControlHandler {
             ) => self.make_shares(request, stream).await,
             Ok(ControlRequest::LeaderTransfer { to }) => self.transfer_leadership(to).await,
             Ok(ControlRequest::Drain { force }) => self.drain(force).await,
+            Ok(ControlRequest::Reload(reload)) => self.keepers.reloader.request(reload).await,
+            Ok(ControlRequest::Reloaded) => self.keepers.reloader.outcome(),
             Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
                 Some(keeper) => keeper.change(&change).await,
                 None => {
@@ -220,7 +230,15 @@ impl ControlHandler {
         info!(order = ?request, "new shares requested");
         let (replies, mut queue) = unbounded_channel();
         // What was begun goes on if the client leaves.
-        let mut made = tokio::spawn(async move { carry_out(request, &maker, &replies).await });
+        let reloader = self.keepers.reloader.clone();
+        let mut made = tokio::spawn(async move {
+            let made = carry_out(request, &maker, &replies).await;
+            // Also after a failure: the next attempt may need them.
+            for what in reloader.let_others_serve().await {
+                let _ = replies.send(ControlReply::Step { what });
+            }
+            made
+        });
         loop {
             tokio::select! {
                 biased;
@@ -245,11 +263,7 @@ impl ControlHandler {
             let why = match node.cluster {
                 None => Some(ALONE.to_owned()),
                 Some(_) => {
-                    let engine = node.engine_status().await;
-                    engine.and_then(|engine| {
-                        let findings = node.view_of(Some(&engine)).findings;
-                        obstacle(&node.chains, &with_findings(engine.snapshot, &findings))
-                    })
+                    node.snapshot_with_findings().await.and_then(|it| obstacle(&node.chains, &it))
                 }
             };
             if let Some(why) = why {

@@ -23,34 +23,59 @@ pub(super) fn obstacle(
     chains: &BTreeMap<ChainId, KeyFacts>,
     snapshot: &Snapshot,
 ) -> Option<String> {
-    let others = &snapshot.reachable;
-    chains.iter().find_map(|(chain, key)| {
-        // A member without access to a whole key still approves.
-        let has_access = |member: &MemberId| {
-            others.get(member).is_some_and(|seen| *seen.key_ready.get(chain).unwrap_or(&true))
+    chains.iter().find_map(|(chain, key)| obstacle_of(chain, key, snapshot))
+}
+
+/// The same for a node that is back in a moment. It need not wait where that would not help: if all members have to sign, if it cannot
+/// sign itself, or if too few can even with it.
+pub(super) fn passing_obstacle(
+    chains: &BTreeMap<ChainId, KeyFacts>,
+    snapshot: &Snapshot,
+) -> Option<String> {
+    let is_needed = |(chain, key): &(&ChainId, &KeyFacts)| {
+        let threshold = key.threshold(chain, snapshot);
+        let is_unable = snapshot.chains.get(*chain).is_some_and(|own| own.unable.is_some());
+        let with_this_one = able(chain, snapshot).len().saturating_add(1);
+        threshold.t() < threshold.n() && !is_unable && with_this_one >= usize::from(threshold.t())
+    };
+    let needed = chains.iter().filter(|_| snapshot.recovery.is_none());
+    needed.filter(is_needed).find_map(|(chain, key)| obstacle_of(chain, key, snapshot))
+}
+
+/// The other members that can take part in a signature.
+fn able(chain: &ChainId, snapshot: &Snapshot) -> BTreeSet<MemberId> {
+    let able = snapshot
+        .reachable
+        .iter()
+        .filter(|(_, it)| it.state_current && !it.unable.contains_key(chain));
+    able.map(|(&member, _)| member).collect()
+}
+
+fn obstacle_of(chain: &ChainId, key: &KeyFacts, snapshot: &Snapshot) -> Option<String> {
+    let (others, able) = (&snapshot.reachable, able(chain, snapshot));
+    let needed = usize::from(key.threshold(chain, snapshot).t());
+    if able.len() < needed {
+        let who = match able.is_empty() {
+            true => "no other one".to_owned(),
+            false => format!("only {}", name_members(&able)),
         };
-        let able = others.iter().filter(|(_, it)| it.state_current && !it.unable.contains_key(chain));
-        let able: BTreeSet<MemberId> = able.map(|(&member, _)| member).collect();
-        let needed = usize::from(key.threshold(chain, snapshot).t());
-        if able.len() < needed {
-            let who = match able.is_empty() {
-                true => "no other one".to_owned(),
-                false => format!("only {}", name_members(&able)),
-            };
-            let unable = others.iter().filter_map(|(id, it)| Some((id, it.unable.get(chain)?)));
-            let unable: Vec<String> =
-                unable.map(|(member, why)| format!("Member {member} cannot sign: {why}")).collect();
-            let remedy = match unable.is_empty() {
-                true => "Start the others, or wait until `cosigner status` shows them as up".to_owned(),
-                false => unable.join(". "),
-            };
-            return Some(format!(
-                "a signature for chain {chain} needs {needed} cosigners, and without this one {who} can sign. {remedy}"
-            ));
-        }
-        let has_key = !key.is_whole || able.iter().any(has_access);
-        (!has_key).then(|| format!("no other cosigner can use the key of chain {chain}"))
-    })
+        let unable = others.iter().filter_map(|(id, it)| Some((id, it.unable.get(chain)?)));
+        let unable: Vec<String> =
+            unable.map(|(member, why)| format!("Member {member} cannot sign: {why}")).collect();
+        let remedy = match unable.is_empty() {
+            true => "Start the others, or wait until `cosigner status` shows them as up".to_owned(),
+            false => unable.join(". "),
+        };
+        return Some(format!(
+            "a signature for chain {chain} needs {needed} cosigners, and without this one {who} can sign. {remedy}"
+        ));
+    }
+    // A member without access to a whole key still approves.
+    let has_access = |member: &MemberId| {
+        others.get(member).is_some_and(|seen| *seen.key_ready.get(chain).unwrap_or(&true))
+    };
+    let has_key = !key.is_whole || able.iter().any(has_access);
+    (!has_key).then(|| format!("no other cosigner can use the key of chain {chain}"))
 }
 
 /// The engine does not hear of a watermark that another member has raised above the chain.
@@ -154,6 +179,19 @@ mod tests {
         let without_share = says(false, &[(true, true), (true, false)]).unwrap();
         assert!(without_share.ends_with("only member 2 can sign. Member 3 cannot sign: no share"));
         assert!(says(false, &[]).unwrap().contains("no other one can sign"));
+    }
+
+    #[test]
+    fn a_node_that_is_back_in_a_moment_waits_only_where_that_saves_a_vote() {
+        let waits = |t, others: &[(bool, bool)]| {
+            let mut chains = chains(false);
+            chains.values_mut().for_each(|it| it.first_threshold = Threshold::new(t, 3).unwrap());
+            passing_obstacle(&chains, &snapshot(false, others)).is_some()
+        };
+        assert!(!waits(2, &[(true, true); 2]));
+        assert!(waits(2, &[(true, true)]));
+        assert!(!waits(2, &[]), "nothing is signed anyway");
+        assert!(!waits(3, &[(true, true); 2]), "it would wait for ever");
     }
 
     #[test]

@@ -61,6 +61,8 @@ pub enum NodeError {
     Frost(#[from] FrostError),
     #[error("the system refuses a thread, a signal or a runtime: {0}")]
     System(io::Error),
+    #[error("this process has stopped to start anew, and the system refuses that: {0}")]
+    NotStartedAnew(io::Error),
     #[error("{0} ended by itself; see the lines above")]
     Ended(&'static str),
 }

@@ -10,7 +10,7 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::explainer::Memory;
-use super::share_answers::{self, ShareCalls};
+use super::share_answers::ShareCalls;
 use crate::history::Question;
 use crate::peer::{RaftCallError, RaftChannels, RaftHandler};
 use crate::raft::{Raft, Transport, TransportError};
@@ -70,7 +70,7 @@ impl RaftHandler for Incoming {
     async fn make_shares(&self, from: MemberId, call: Vec<u8>) -> Bytes {
         let Some((maker, turn)) = self.shares.turn().await else { return Bytes::new() };
         let made = self.background.spawn(async move {
-            let reply = share_answers::answer(&maker, from, &call).await;
+            let reply = maker.answer(from, &call).await;
             drop(turn);
             Bytes::from_owner(reply)
         });

@@ -2,18 +2,27 @@
 
 use std::sync::{Arc, OnceLock};
 
+use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::reload::{ReloadCall, Reloader};
 use super::share_calls::Envelope;
 use super::share_maker::ShareMaker;
-use crate::custody::{Call, CallReply, SecretJson};
+use crate::custody::{CallReply, SecretJson};
 use crate::types::MemberId;
 
 /// The steps that other members ask for.
 pub(super) struct ShareCalls {
     /// There as soon as this node can make shares.
-    maker: OnceLock<Arc<ShareMaker>>,
+    maker: OnceLock<Answerer>,
     turns: Arc<Semaphore>,
+}
+
+/// Does the steps.
+#[derive(Clone)]
+pub(super) struct Answerer {
+    maker: Arc<ShareMaker>,
+    reloader: Reloader,
 }
 
 /// How many steps are done at the same time. Each of 14 others may wait for one that waits for all others.
@@ -26,29 +35,33 @@ impl Default for ShareCalls {
 }
 
 impl ShareCalls {
-    pub(super) fn begin(&self, maker: Arc<ShareMaker>) {
+    pub(super) fn begin(&self, maker: Arc<ShareMaker>, reloader: Reloader) {
         // Once in a process.
-        let _ = self.maker.set(maker);
+        let _ = self.maker.set(Answerer { maker, reloader });
     }
 
     /// Waits until one more step may be done. However many calls a member makes, those that wait end with its patience.
-    pub(super) async fn turn(&self) -> Option<(Arc<ShareMaker>, OwnedSemaphorePermit)> {
-        let maker = Arc::clone(self.maker.get()?);
+    pub(super) async fn turn(&self) -> Option<(Answerer, OwnedSemaphorePermit)> {
+        let maker = self.maker.get()?.clone();
         Some((maker, Arc::clone(&self.turns).acquire_owned().await.ok()?))
     }
 }
 
-pub(super) async fn answer(maker: &ShareMaker, from: MemberId, call: &[u8]) -> SecretJson {
-    let opened = match serde_json::from_slice::<Envelope<Call>>(call) {
-        Ok(envelope) => {
-            let status = maker.vault().status().await;
-            status.and_then(|status| envelope.open(from, &status.snapshot))
+impl Answerer {
+    pub(super) async fn answer(&self, from: MemberId, call: &[u8]) -> SecretJson {
+        if let Ok(call) = self.open::<ReloadCall>(from, call).await {
+            return SecretJson::of(&self.reloader.answer(call).await, b"");
         }
-        Err(why) => Err(format!("it does not know this step: {why}")),
-    };
-    let reply = match opened {
-        Ok(call) => maker.answer(from, call).await,
-        Err(why) => CallReply::Refused(why),
-    };
-    SecretJson::of(&reply, b"")
+        let reply = match self.open(from, call).await {
+            Ok(call) => self.maker.answer(from, call).await,
+            Err(why) => CallReply::Refused(why),
+        };
+        SecretJson::of(&reply, b"")
+    }
+
+    async fn open<C: DeserializeOwned>(&self, from: MemberId, call: &[u8]) -> Result<C, String> {
+        let envelope = serde_json::from_slice::<Envelope<C>>(call);
+        let envelope = envelope.map_err(|why| format!("it does not know this step: {why}"))?;
+        envelope.open(from, &self.maker.vault().status().await?.snapshot)
+    }
 }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
@@ -17,6 +18,7 @@ const STEP: Duration = Duration::from_secs(20);
 
 pub(super) const STOPPING: &str = "this node is stopping";
 
+#[derive(Clone)]
 pub(super) struct OtherMembers {
     pub(super) channels: RaftChannels,
     pub(super) events: UnboundedSender<Event>,
@@ -61,11 +63,23 @@ impl<C> Envelope<C> {
 
 impl Peers for OtherMembers {
     async fn call(&self, to: MemberId, call: &Call) -> Result<CallReply, String> {
+        self.ask(to, call, STEP).await
+    }
+}
+
+impl OtherMembers {
+    /// Asks another member. An error says why there is no answer.
+    pub(super) async fn ask<R: DeserializeOwned>(
+        &self,
+        to: MemberId,
+        call: &(impl Serialize + Sync),
+        limit: Duration,
+    ) -> Result<R, String> {
         let own = status(&self.events).await?.snapshot;
         let call = serde_json::to_vec(&Envelope::new(call, to, &own));
         let call = call.map_err(|why| why.to_string())?;
-        let reply = self.channels.make_shares(to, call, STEP).await.map_err(|why| match why {
-            RaftCallError::Deadline { .. } => format!("has not answered within {STEP:?}"),
+        let reply = self.channels.make_shares(to, call, limit).await.map_err(|why| match why {
+            RaftCallError::Deadline { .. } => format!("has not answered within {limit:?}"),
             RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
             RaftCallError::Refused { reason, .. } => format!("refuses: {reason}"),
             other => other.to_string(),

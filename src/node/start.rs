@@ -33,6 +33,7 @@ use super::lone_disk::leave_out;
 use super::member_keeper::MemberKeeper;
 use super::observer::Observer;
 use super::raft_transport::Incoming;
+use super::reload::{Members, Origin, Reloader, SettingsText};
 use super::service::RunningService;
 use super::share_answers::ShareCalls;
 use super::share_calls::OtherMembers;
@@ -67,15 +68,15 @@ const FINISHING: Duration = Duration::from_secs(3);
 /// How often a running node looks how much room its disk has.
 const LOOK_AT_DISK: Duration = Duration::from_secs(5);
 
-/// Runs a node until SIGTERM, SIGINT or `cosigner drain`.
-pub fn run(loaded: Loaded) -> Result<(), NodeError> {
+/// Runs a node until SIGTERM, SIGINT or `cosigner drain`. After a reload this does not return: the process starts anew.
+pub fn run(loaded: Loaded, origin: &mut Origin) -> Result<(), NodeError> {
     let background = Builder::new_multi_thread()
         .worker_threads(1)
         .thread_name("background")
         .enable_all()
         .build()
         .map_err(NodeError::System)?;
-    let drained = background.block_on(Node::run(loaded));
+    let drained = background.block_on(Node::run(loaded, origin));
     // Only answers whose callers have left can still run there.
     background.shutdown_timeout(Duration::from_secs(1));
     // `cosigner drain` waits until its connection closes.
@@ -172,10 +173,10 @@ fn watch_disk(home: &Home) -> watch::Receiver<Option<u64>> {
 
 impl Node {
     /// Returns the commands that wait for the end of this process.
-    async fn run(loaded: Loaded) -> Result<DrainCalls, NodeError> {
+    async fn run(loaded: Loaded, origin: &mut Origin) -> Result<DrainCalls, NodeError> {
         // Handle signals and open the ports first: a port in use must stop the start before it
         // changes anything on the disk.
-        let signals = Signals::new().map_err(NodeError::System)?;
+        let mut signals = Signals::new().map_err(NodeError::System)?;
         let Loaded { home, settings, membership, chains, noise_identity, service, lock } = loaded;
         let (ops, service_listener) = open_ports(&settings, service.as_ref())?;
         // The channels between the two runtimes.
@@ -202,14 +203,8 @@ impl Node {
             parts.add(me, place.listed().as_deref(), chain, loaded, &watermarks, &events)?;
         }
         let explainer = place.explainer(memory);
-        let keepers = place.keepers(&home, &parts, &events)?;
-        let (cluster, network, raft_parts, incarnations) = match place.member {
-            Some(AsMember { cluster, network, channels, state, incarnation_store, .. }) => {
-                let incarnations = (Arc::clone(&network.setup), incarnation_store);
-                (Some(cluster), Some(network), Some((channels, state)), Some(incarnations))
-            }
-            None => Default::default(),
-        };
+        let keepers = place.keepers(&home, origin, &parts, &events)?;
+        let (cluster, network, raft_parts, incarnations) = AsMember::parts(place.member);
         let boot_record =
             BootRecordWriter::new(place.boot_record, place.beside, watermarks, parts.handles);
         let (incarnations, boot_record) =
@@ -239,23 +234,29 @@ impl Node {
         let raft_ended =
             node.spawn_raft(raft_parts, state_current, raft_slot, commands, raft_generations);
         let service = RunningService::start(service, service_listener)?;
-        let (control_socket, mut drain_calls) =
+        let (control_socket, mut drain_calls, handler) =
             node.serve_operators(&home, ops, &raft, service.as_ref(), keepers, questions)?;
         node.say_started();
+        origin.started();
 
-        let told = signals.until_told(ended, raft_ended, &mut drain_calls).await;
+        let told = signals.until_told(ended, raft_ended, &mut drain_calls, &handler).await;
         // Do not wait for a disk that hangs: a half-written record leaves the old one valid, as in
         // a crash.
-        let stopped = node.hand_over_and_finish(&raft, service, told.is_err()).await;
+        let stopped = node.hand_over_and_finish(&raft, service, &told).await;
         end(signing, stopped);
         kept_history.store_last().await;
+        if let Ok(Some(next)) = &told
+            && !signals.is_told_to_stop(&mut drain_calls).await
+        {
+            return Err(NodeError::NotStartedAnew(origin.go_on_with(next)));
+        }
         // Remove the socket while the home is still locked: the next process puts its own in the
         // same place.
         drop((control_socket, lock));
         if stopped {
             drain_calls.finished();
         }
-        told.map(|()| drain_calls)
+        told.map(|_| drain_calls)
     }
 
     /// Starts Raft as soon as the disk is known to be current (I8). On an older copy of the state
@@ -306,7 +307,7 @@ impl Node {
         service: Option<&RunningService>,
         keepers: Keepers,
         questions: Questions,
-    ) -> Result<(Option<ControlSocket>, DrainCalls), NodeError> {
+    ) -> Result<(Option<ControlSocket>, DrainCalls, ControlHandler), NodeError> {
         let observed = watch::Sender::new(Observed::default());
         let source = StatusSource {
             me: self.me,
@@ -325,14 +326,14 @@ impl Node {
         tokio::spawn(Observer::new(source.clone(), observed).run());
         let (drain, drain_calls) = DrainCalls::new();
         let handler = ControlHandler { node: source.clone(), keepers, drain };
-        let control_socket = ControlSocket::open(home, handler);
+        let control_socket = ControlSocket::open(home, handler.clone());
         tokio::spawn(systemd::report(source.clone()));
         tokio::spawn(present::answer(questions, source.clone()));
         if let Some((listener, hosts)) = port {
             let listener = TcpListener::from_std(listener).map_err(NodeError::System)?;
             tokio::spawn(ops::serve(listener, hosts, source, stopped(self.stop.subscribe())));
         }
-        Ok((control_socket, drain_calls))
+        Ok((control_socket, drain_calls, handler))
     }
 
     /// Gives up leadership, unless this node has failed, and stops. Returns `false` if the signing
@@ -341,10 +342,13 @@ impl Node {
         &self,
         raft: &watch::Receiver<Option<Raft>>,
         service: Option<RunningService>,
-        has_failed: bool,
+        told: &Result<Option<SettingsText>, NodeError>,
     ) -> bool {
-        systemd::stopping();
-        if !has_failed {
+        match told {
+            Ok(Some(_)) => systemd::reloading(),
+            _ => systemd::stopping(),
+        }
+        if told.is_ok() {
             try_to_give_up_leadership(raft).await;
         }
         tokio::join!(self.finish(raft), RunningService::finish(service, FINISHING)).0
@@ -398,6 +402,24 @@ struct AsMember {
     share_calls: Arc<ShareCalls>,
 }
 
+/// The member list, and what the signing thread, Raft and the keeper of incarnations take. A node alone has none of it.
+type MemberParts = (
+    Option<watch::Receiver<Arc<Cluster>>>,
+    Option<Network>,
+    Option<(RaftChannels, Store)>,
+    Option<(Arc<Setup>, IncarnationStore)>,
+);
+
+impl AsMember {
+    fn parts(member: Option<Self>) -> MemberParts {
+        let Some(Self { cluster, network, channels, state, incarnation_store, .. }) = member else {
+            return MemberParts::default();
+        };
+        let incarnations = (Arc::clone(&network.setup), incarnation_store);
+        (Some(cluster), Some(network), Some((channels, state)), Some(incarnations))
+    }
+}
+
 impl Place {
     /// Chains that this node has the keys of, and does not serve.
     fn leave_out(
@@ -420,10 +442,13 @@ impl Place {
     fn keepers(
         &mut self,
         home: &Home,
+        origin: &Origin,
         parts: &ChainParts,
         events: &UnboundedSender<Event>,
     ) -> Result<Keepers, NodeError> {
-        let Some(member) = &mut self.member else { return Ok(Keepers::default()) };
+        let Some(member) = &mut self.member else {
+            return Ok(Keepers::alone(Reloader::new(origin, None)));
+        };
         let (me, setup) = (self.options.me, &member.network.setup);
         let certificates = CertificateKeeper {
             home: home.clone(),
@@ -447,10 +472,12 @@ impl Place {
         let running = RunningHome { home: home.clone(), cipher: member.shares.cipher.clone() };
         let vault = HomeVault::new(running, me, dialects.collect(), events.clone());
         let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
+        let members = Members { me, list: member.cluster.clone(), others: others.clone() };
+        let reloader = Reloader::new(origin, Some(members));
         let maker = Arc::new(ShareMaker::new(me, others, vault));
-        member.share_calls.begin(Arc::clone(&maker));
+        member.share_calls.begin(Arc::clone(&maker), reloader.clone());
         let members = Some(MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup)));
-        Ok(Keepers { certificates: Some(certificates), shares: Some(maker), members })
+        Ok(Keepers { certificates: Some(certificates), shares: Some(maker), members, reloader })
     }
 
     fn explainer(&self, memory: Memory) -> Explainer {

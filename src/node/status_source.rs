@@ -13,6 +13,7 @@ use tokio::time::timeout;
 use super::block_check::BlockCheck;
 use super::chains::KeyFacts;
 use super::clock::wall;
+use super::drain::with_findings;
 use super::event::{EngineStatus, Event};
 use super::explainer::Explainer;
 use super::service::Service;
@@ -24,7 +25,7 @@ use crate::ops::{
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
-use crate::signing::{ChainSnapshot, RecoverySnapshot};
+use crate::signing::{ChainSnapshot, RecoverySnapshot, Snapshot};
 use crate::types::{ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
 use crate::validator::{ConnectionState, Control};
 
@@ -154,6 +155,13 @@ impl StatusSource {
         status
     }
 
+    /// What the engine knows of the others, and what only the findings do.
+    pub(super) async fn snapshot_with_findings(&self) -> Option<Snapshot> {
+        let engine = self.engine_status().await?;
+        let findings = self.view_of(Some(&engine)).findings;
+        Some(with_findings(engine.snapshot, &findings))
+    }
+
     pub(super) fn address_of(&self, member: MemberId) -> Option<String> {
         let cluster = self.cluster.as_ref()?.borrow();
         Some(cluster.members().get(&member)?.address.clone())
@@ -165,17 +173,15 @@ impl StatusSource {
         let mut split = cluster.keys().values().filter(|key| key.threshold.is_some());
         if let Some(chain) = engine.snapshot.unserved.first() {
             return Some(format!(
-                "this cosigner has a share of chain {chain}, and signs from its next start on: restart it. If it says the same \
+                "this cosigner has a share of chain {chain}, and does not use it yet: run `cosigner reload`. If it says the same \
                  again, copy the [[chain]] of another cosigner.toml to this one"
             ));
         }
         let me = self.me;
         let is_listed = split.next()?.verifying_shares.contains_key(&me);
         Some(match is_listed {
-            true => "run `cosigner reshare` on another cosigner, and restart this one".to_owned(),
-            false => format!(
-                "run `cosigner reshare --add {me}` on every cosigner, and restart this one at the end"
-            ),
+            true => "run `cosigner reshare` on another cosigner".to_owned(),
+            false => format!("run `cosigner reshare --add {me}` on every cosigner"),
         })
     }
 

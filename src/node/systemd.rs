@@ -23,6 +23,13 @@ pub(super) fn stopping() {
     tell(&[NotifyState::Stopping]);
 }
 
+/// Reports that the process starts anew. It reports its start again then.
+pub(super) fn reloading() {
+    let now = NotifyState::monotonic_usec_now().ok();
+    let states = [NotifyState::Reloading, NotifyState::Watchdog].into_iter().chain(now);
+    tell(&states.collect::<Vec<_>>());
+}
+
 /// Does nothing unless systemd has started this process and wants to know.
 fn tell(state: &[NotifyState<'_>]) {
     if let Err(why) = notify(state) {

@@ -130,10 +130,10 @@ impl StateRecovery {
     /// Why this process signs nothing for a chain that is not in its settings.
     pub(crate) fn why_unserved(&self, chain: &ChainId, me: MemberId) -> String {
         if self.unserved.shares_of(me).any(|unserved| unserved == chain) {
-            "it has a share and does not serve this chain yet: restart it, and if that does not help, copy the [[chain]] \
+            "it has a share and does not serve this chain yet: run `cosigner reload` there, and if that does not help, copy the [[chain]] \
              of another cosigner.toml to its own"
         } else if self.unserved.has_key(chain) {
-            "it has no share: run `cosigner reshare` on another cosigner, then restart it"
+            "it has no share: run `cosigner reshare` on another cosigner"
         } else {
             "its member list lacks this chain: stop it, and run `cosigner share import` with the file that was made for it. If \
              there is none, make it anew in an empty home, with `cosigner member replace`"

@@ -154,6 +154,9 @@ impl Machines {
                         self.stop(machine);
                         self.start(machine);
                     }
+                    "reload cosigner" => {
+                        said += &self.finish(machine, &unit_line("ExecReload"), "")
+                    }
                     _ => assert!(!asked.ends_with("cosigner"), "systemctl {asked}"),
                 }
             } else {
@@ -179,9 +182,7 @@ impl Machines {
 
     /// Starts the cosigner of a machine, as the unit on the page does.
     pub fn start(&mut self, machine: &'static str) {
-        let unit = page::block("docs/setup.md", "# /etc/systemd/system/cosigner.service");
-        let start = unit.lines().find_map(|line| line.strip_prefix("ExecStart=/usr/local/bin/"));
-        self.start_by(machine, start.unwrap());
+        self.start_by(machine, &unit_line("ExecStart"));
     }
 
     /// Starts it by a block that ends with `cosigner start`.
@@ -254,4 +255,12 @@ fn an_address_that_was_put_there_is_not_replaced_again() {
     let all = [pair("10.0.0.1:2222", "127.0.0.1:22227"), pair("127.0.0.1:2222", "127.0.0.1:9")];
     let text = "10.0.0.1:2222 127.0.0.1:2222";
     assert_eq!(each_replaced(text, &all), "127.0.0.1:22227 127.0.0.1:9");
+}
+
+/// A command of the unit on the page.
+fn unit_line(name: &str) -> String {
+    let unit = page::block("docs/setup.md", "# /etc/systemd/system/cosigner.service");
+    let command =
+        unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=/usr/local/bin/"));
+    command.unwrap().to_owned()
 }

@@ -25,6 +25,11 @@ pub fn told(home: &Path, args: &[&str], word: &str) -> String {
     said
 }
 
+/// Runs `cosigner reload` beside a member's node.
+pub fn reload(cluster: &Cluster, id: usize) -> String {
+    told(cluster.home(id), &["reload"], "")
+}
+
 /// Runs `cosigner reshare` beside a member's node.
 pub fn reshare(cluster: &Cluster, id: usize, args: &[&str]) -> Result<String, String> {
     let home = cluster.home(id);
@@ -91,7 +96,7 @@ pub fn join(cluster: &mut Cluster, validator: &str) -> (usize, String) {
     ids.insert(0, new);
     let made = all_reshare(cluster, &ids, &["--add", &address]);
     cluster.add_validator_at(&[new], validator);
-    cluster.restart(new);
+    reload(cluster, new);
     cluster.wait_ready(new);
     wait_linked(cluster, new, ids.len());
     (new, made)

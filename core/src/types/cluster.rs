@@ -123,7 +123,7 @@ pub enum ClusterError {
     /// Members around a whole key approve by majority, and all must have the same list for that.
     #[error(
         "the key of chain {0} is a whole one, around which no member joins or leaves: make a new cluster around it with \
-         `cosigner init`. If that chain has ended, take it out of cosigner.toml, and restart; unless a member joins, \
+         `cosigner init`. If that chain has ended, take it out of cosigner.toml, and reload; unless a member joins, \
          also run `cosigner member drop-key {0}` on each"
     )]
     WholeKey(ChainId),

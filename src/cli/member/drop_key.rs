@@ -11,7 +11,7 @@ use crate::types::ChainId;
 /// Take the key of a chain that has ended out of the member list
 ///
 /// For a whole key, or a split key of which too few shares are left: they cannot be moved, so their holders could never leave. Take the chain out of
-/// cosigner.toml and restart first. Then run this on every member, one after the other, each while it is stopped. The share and
+/// cosigner.toml and reload first. Then run this on every member, one after the other, each while it is stopped. The share and
 /// the watermark stay in the home, but nothing signs with them any more.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\

@@ -53,7 +53,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         format!("On {others}, run\n  cosigner certificate accept {me} {pin}"),
         format!(
             "The others look for member {me} at {address}. If this machine has another address, set `addresses` of [node] in \
-             their cosigner.toml, and restart them, one after the other."
+             their cosigner.toml, and run `cosigner reload` there."
         ),
         format!("Start this one: cosigner start --home {root}"),
         "When `cosigner status` shows it as up, run `cosigner reshare` on another cosigner. It gives this one a share of each \
@@ -65,7 +65,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 /// What is left when a member has got its share.
-pub(super) const SERVE: &str = "Add the validators to cosigner.toml here, where each [[chain]] is now, restart, and back up keys/ of all members.";
+pub(super) const SERVE: &str = "Add the validators to cosigner.toml here, where each [[chain]] is now, run `cosigner reload`, and back up keys/ of all members.";
 
 /// The member list in a home that has nothing else of a node.
 pub(super) fn list_of_another(home: &Home) -> Result<Cluster, Failure> {

@@ -67,7 +67,7 @@ impl Import<'_> {
         if made.is_empty() {
             text.push_str(
                 "This node keeps its shard until all members have theirs: the import on the last one makes the shares.\n\
-                 It keeps it in memory: after a restart, import it again.\n",
+                 It keeps it in memory: after a restart or reload, import it again.\n",
             );
         }
         for made in made {

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::custody::{SecretJson, Shard};
 use crate::home::{Home, MemberChange};
+use crate::node::reload::Reload;
 use crate::protocol::Certificates;
 use crate::types::{CertificatePin, ChainId, MemberId};
 
@@ -53,6 +54,10 @@ pub enum ControlRequest {
         #[serde(default)]
         without: BTreeSet<MemberId>,
     },
+    /// Read the home again. A step as the reply says that the process will start anew.
+    Reload(Reload),
+    /// What has become of that?
+    Reloaded,
     /// Transfer leadership, finish, and end the process. The connection stays open until then.
     Drain {
         /// Also if the other members cannot do without this node.

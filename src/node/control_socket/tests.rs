@@ -43,11 +43,14 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         peer_id: None,
         observed: watch::channel(Default::default()).1,
     };
+    fs::write(home.cosigner_toml(), "").unwrap();
+    let reloader =
+        Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
     ControlSocket::open(
         home,
         ControlHandler {
             node,
-            keepers: Keepers { certificates: Some(certificates), ..Keepers::default() },
+            keepers: Keepers { certificates: Some(certificates), ..Keepers::alone(reloader) },
             drain: unbounded_channel().0,
         },
     )

@@ -57,7 +57,7 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
             None if all_answer && all.count() > 0 => Some(Finding::warning(
                 "validator_away",
                 format!("chain {chain}: no member has a [[validator]] for it"),
-                "add one to cosigner.toml and restart, one cosigner after the other",
+                "add one to cosigner.toml, and run `cosigner reload`",
             )),
             None => None,
         };
@@ -219,7 +219,7 @@ fn settings(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Findi
         own.id,
         differences.join("; ")
     );
-    let remedy = "give its [[chain]] the same lines in each cosigner.toml, and restart those that you have changed";
+    let remedy = "give its [[chain]] the same lines in each cosigner.toml, and run `cosigner reload` where you have changed it";
     (!differences.is_empty())
         .then(|| Finding::warning("settings_differ", text, remedy).of_member(member))
 }

@@ -186,7 +186,7 @@ fn identity(own: &Status, status: &Status) -> Option<Finding> {
     let text = format!(
         "identity.json of member {id} differs from this one's, and their noise:// validator admits only one of them"
     );
-    let remedy = "copy identity.json from the member whose `cosigner peer-id` the validator has to the other, and restart that one";
+    let remedy = "copy identity.json from the member whose `cosigner peer-id` the validator has to the other, and run `cosigner reload` there";
     (is_shared && ours != theirs).then(|| Finding::warning("identity_differs", text, remedy))
 }
 

@@ -1,0 +1,80 @@
+//! `reload`.
+
+use std::time::{Duration, Instant};
+
+use super::running::no_reply;
+use super::{Failure, note, print, shown};
+use crate::home::Home;
+use crate::node::{ControlReply, ControlRequest, Reload, ask_node};
+
+/// How long the command waits. `systemctl reload` gives it 90 s.
+const PATIENCE: Duration = Duration::from_secs(30);
+
+const ASK_AGAIN: Duration = Duration::from_millis(25);
+
+/// Let the running node use what has changed in cosigner.toml
+///
+/// All of it takes effect, or nothing does. The node checks the file as `config check` does, finishes what it is signing, and starts
+/// anew in place: with the same process id, program, flags and variables. That also reads addresses in cluster.toml, identity.json,
+/// certificate.key and the certificate of `[service]`. If nothing has changed, nothing happens. SIGHUP and `systemctl reload cosigner`
+/// do the same.
+///
+/// A cosigner waits until the others can sign without it, and cosigners that are told at once take turns. So no vote is lost.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner reload --home /var/lib/cosigner
+  cosigner reload --force                     do not wait for the other cosigners
+
+Exit codes: 0 in force; 1 not in force yet, or no node runs; 2 refused, and the node goes on as it was.")]
+pub(super) struct Args {
+    /// Start anew even if the other cosigners cannot sign meanwhile
+    #[arg(long)]
+    force: bool,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let changed = reload(home, if args.force { Reload::Forced } else { Reload::Asked })?;
+    print(if changed { "in force\n" } else { "nothing has changed\n" })
+}
+
+/// Has the running node read its home again, and waits for that. Returns whether anything had changed.
+pub(super) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
+    let no_reply = |why| no_reply(home, &why, "Its log shows what it does");
+    let (began, mut said) = (Instant::now(), String::new());
+    let mut reply = Ok(ask_node(home, &ControlRequest::Reload(reload)).map_err(no_reply)?);
+    loop {
+        let (is_late, mut next) = (began.elapsed() > PATIENCE, ControlRequest::Reloaded);
+        match reply {
+            Ok(ControlReply::Changed { changed: false }) => return Ok(!said.is_empty()),
+            // It may have started anew for an earlier request, with the file as it was then.
+            Ok(ControlReply::Changed { changed: true }) if !is_late => {
+                next = ControlRequest::Reload(reload)
+            }
+            Ok(ControlReply::Changed { changed: true }) => return Ok(true),
+            Ok(ControlReply::Step { what }) if is_late => {
+                return Err(Failure::failed(format!(
+                    "not in force yet, the node {what}. It starts anew by itself as soon as it can; `cosigner reload --force` does not wait"
+                )));
+            }
+            Ok(ControlReply::Step { what }) if what != said => {
+                note(format_args!("{}", shown(&what)));
+                said = what;
+            }
+            Ok(ControlReply::Step { .. }) => {}
+            Ok(ControlReply::Unfit { why }) if !why.starts_with("malformed request") => {
+                return Err(Failure::usage(format!("{why}\nThe node goes on as it was.")));
+            }
+            Ok(_) => {
+                return Err(Failure::failed(
+                    "the running node is of an earlier release, which cannot reload: restart it",
+                ));
+            }
+            Err(why) if is_late => return Err(no_reply(why)),
+            // It is starting.
+            Err(_) => {}
+        }
+        std::thread::sleep(ASK_AGAIN);
+        reply = ask_node(home, &next);
+    }
+}

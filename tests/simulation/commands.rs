@@ -20,6 +20,10 @@ pub struct HandOver {
 impl World {
     /// `state raise`, above the chain.
     pub fn raise(&mut self) {
+        // After an export that would say that the other signer has stopped, as the command warns.
+        if self.hand_over.has_begun && self.hand_over.ceiling.is_none() {
+            return;
+        }
         let (member, above) = (self.any_member(), self.rng.between(1, 3));
         let height = self.highest() + i64::try_from(above).unwrap();
         let floor = Record::floor(Height::new(height).unwrap(), self.wall(self.own_seat(member)));

@@ -214,10 +214,21 @@ impl Keystore {
         chain: &ChainId,
         key: &PublicKey,
     ) -> Result<Option<u32>, KeystoreError> {
-        let share = self.share_of(chain, key)?.filter(|held| held.public_key == *key);
         let beside = self.all_generations(chain)?.into_iter().map(|held| held.key);
         let beside = beside.filter(|held| held.public_key == *key).map(|held| held.generation);
-        Ok(beside.chain(share.map(|held| held.generation)).max())
+        Ok(beside.chain(self.last_in_force(chain, key)?).max())
+    }
+
+    /// The generation of the share of this very key that was last in force for the chain.
+    pub fn last_in_force(
+        &self,
+        chain: &ChainId,
+        key: &PublicKey,
+    ) -> Result<Option<u32>, KeystoreError> {
+        Ok(self
+            .share_of(chain, key)?
+            .filter(|held| held.public_key == *key)
+            .map(|held| held.generation))
     }
 
     /// Whether there is, or was, a share of this very key for the chain.

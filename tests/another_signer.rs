@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_disk};
-use crate::support::holders::{admit, all_reshare, join, leave, told};
+use crate::support::holders::{admit, all_reshare, join, leave, told, without_reload};
 use crate::support::{disk, gave, key, wait};
 use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, MemberId, PublicKey};
@@ -121,7 +121,8 @@ fn former_shares_never_sign_beside_the_present_ones_of_a_member_that_was_not_sta
     cluster.kill(3);
     let (new, address) = admit(&mut cluster);
     let before = disk::snapshot(&mut cluster, 1, ".", "before");
-    all_reshare(&cluster, &[2, new, 1], &["--add", &address, "--remove", "3"]);
+    let change = ["--add", &address, "--remove", "3"];
+    without_reload(&cluster, new, || all_reshare(&cluster, &[2, new, 1], &change));
     cluster.kill(1);
     disk::copy(&before, cluster.home(1));
     cluster.start(3);
@@ -871,6 +872,27 @@ fn a_chain_whose_file_could_not_be_read_when_it_was_taken_out_must_be_raised() {
 }
 
 /// Members 2 and 3 have left, and were started again without the chain. The disk of 1 goes back to before 4 and 5 joined.
+#[test]
+fn an_older_disk_is_refused_for_a_chain_whose_file_was_damaged_in_this_boot() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 3, 1);
+    cluster.terminate(1);
+    let (home, before) = (cluster.home(1).to_owned(), cluster.directory().join("before"));
+    disk::copy(&home, &before);
+    disk::damage(&disk::watermark_file(&home), &[40]);
+    // Another chain in its place.
+    let settings = fs::read_to_string(home.join("cosigner.toml")).unwrap();
+    fs::write(home.join("cosigner.toml"), settings.replace(CHAIN, "other-1")).unwrap();
+    done(&cluster, 1, &["init", "--never-signed"]);
+    cluster.reboot(1);
+    cluster.start(1);
+    wait::some(PATIENCE, || cluster.log(1), || cluster.try_status(1));
+    cluster.terminate(1);
+    disk::copy(&before, &home);
+    cluster.start(1);
+    assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
+}
+
 #[test]
 fn members_that_have_left_prove_no_disk() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));

@@ -3,14 +3,19 @@
 use std::fs;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
+use cosigner::frost::deal::deal;
 use cosigner::keystore::Keystore;
-use cosigner::types::ChainId;
+use cosigner::types::{ChainId, Threshold};
+use getrandom::SysRng;
 
 use crate::findings::edit;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape, command};
 use crate::support::holders::{admit, all_reshare, join, leave, reshare, told};
-use crate::support::{key, wait};
+use crate::support::states::horcrux_shard;
+use crate::support::{key, secret, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const ENDED: &str = "ended-1";
@@ -114,6 +119,38 @@ fn a_key_whose_shares_were_renewed_does_not_count_its_generations_anew() {
     }
     let said = String::from_utf8(add_chain(&cluster, &[1, 2, 3], &SPLIT).stderr).unwrap();
     assert!(said.contains("(generation 2). It cannot come back"), "{said}");
+
+    // Nor as shards of Horcrux, which members take while they run.
+    let file: serde_json::Value =
+        serde_json::from_slice(&fs::read(cluster.directory().join("ended.json")).unwrap()).unwrap();
+    let secret = BASE64.decode(file["priv_key"]["value"].as_str().unwrap()).unwrap();
+    let dealt =
+        deal(secret.first_chunk().unwrap(), Threshold::new(2, 3).unwrap(), &mut SysRng).unwrap();
+    cluster.start_all();
+    cluster.wait_all_ready();
+    let import = |id: usize| {
+        let shard = cluster.directory().join(format!("{id}_shard.json"));
+        secret::write(&shard, &horcrux_shard(&dealt, id));
+        let mut import = command();
+        import.args([
+            "share",
+            "import",
+            "--from",
+            "horcrux",
+            "--chain-id",
+            ENDED,
+            "--threshold",
+            "2",
+            "--state-height",
+            "20",
+        ]);
+        String::from_utf8(
+            import.arg(shard).arg("--home").arg(cluster.home(id)).output().unwrap().stderr,
+        )
+        .unwrap()
+    };
+    let [.., said] = [1, 2, 3].map(import);
+    assert!(said.contains("It cannot come back"), "{said}");
 }
 
 #[test]

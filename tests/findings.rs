@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
-use crate::support::holders::{admit, reshare, told};
+use crate::support::holders::{admit, reload, reshare, told, without_reload};
 use crate::support::{disk, key, wait};
 
 /// The machine may be busy with other work.
@@ -433,14 +433,16 @@ fn a_member_that_joins_is_told_each_step_and_takes_over_the_settings() {
     let (new, _) = admit(&mut day.cluster);
     let finding = found(&day.cluster, new, "no_key");
     assert!(!finding.contains("keygen"), "{finding}");
-    for id in day.cluster.ids() {
-        day.run(id, &finding, "reshare --add", 0);
-    }
+    without_reload(&day.cluster, new, || {
+        for id in day.cluster.ids() {
+            day.run(id, &finding, "reshare --add", 0);
+        }
+    });
     for (id, word) in [(new, "no_key"), (1, "member_unable")] {
         let says = || found(&day.cluster, id, word);
-        wait::until(PATIENCE, says, || says().contains("restart it"));
+        wait::until(PATIENCE, says, || says().contains("run `cosigner reload`"));
     }
-    day.restart_with(new, |same| same);
+    reload(&day.cluster, new);
     day.is_well();
     assert!(said(&day.cluster, new, &["address"]).contains("osmovalcons"));
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape, command};
 use crate::support::disk;
-use crate::support::holders::{admit, all_reshare, waits};
+use crate::support::holders::{admit, all_reshare, waits, without_reload};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -31,7 +31,7 @@ fn of_a_member_that_got_a_share_and_was_not_started_again() {
     cluster.wait_leader();
     let (new, address) = admit(&mut cluster);
     let copy = disk::snapshot(&mut cluster, new, ".", "before");
-    all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]);
+    without_reload(&cluster, new, || all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]));
     asks_the_others(&mut cluster, new, &copy);
 }
 

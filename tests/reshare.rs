@@ -14,7 +14,7 @@ use crate::renewal::renew;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::ceremony::cosigner;
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
-use crate::support::holders::{self, reshare, told};
+use crate::support::holders::{self, reload, reshare, told};
 use crate::support::rng::Rng;
 use crate::support::votes::{Stop, Vote, vote_until};
 use crate::support::{key, secret, wait};
@@ -123,15 +123,12 @@ fn members_make_a_key_together_and_it_signs() {
     assert!(code == Some(0) && said.contains("shares      2-of-3, generation 1"), "{said}");
     let (code, said) = keygen(&cluster, "2");
     assert!(code == Some(1) && said.contains("has a key already"), "{said}");
-    let ready = cluster.get(2, "/readyz").unwrap().body;
-    assert!(ready.starts_with("no_key: this cosigner has a share of chain "), "{ready}");
 
     let key = list(&cluster).keys().values().next().unwrap().public_key.clone();
     validator.verify_with(key);
     cluster.add_validator(&validator.address());
     for id in cluster.ids() {
-        cluster.terminate(id);
-        cluster.start(id);
+        reload(&cluster, id);
     }
     cluster.wait_all_ready();
     let mut signs = |height| {

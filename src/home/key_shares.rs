@@ -158,6 +158,7 @@ impl KeyShares<'_> {
     ) -> Result<Generation, String> {
         let (cluster, chain) = (self.home.cluster().map_err(text)?, key.chain.clone());
         if !cluster.keys().contains_key(&chain) {
+            self.check_return(&cluster, &key)?;
             self.begin_watermark(&key, last_signed, now)?;
         }
         // I1: of all generations of which this member gives shares, two signing sets must have a member in common.
@@ -179,6 +180,20 @@ impl KeyShares<'_> {
         let next = cluster.with_key(key).map_err(text)?;
         self.keystore.hold(&cluster, &next, &chain, share).map_err(text)?;
         generation_of(&next, &chain).ok_or_else(|| none(&chain))
+    }
+
+    /// I1: a key that has left the list comes back only for the same members, and never with an earlier generation. Backups of its
+    /// shares from before would not count as former ones, and could sign beside the new ones.
+    fn check_return(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
+        let last = self.keystore.last_in_force(&key.chain, &key.public_key).map_err(text)?;
+        if last.is_none_or(|last| cluster.name().is_none() && last <= key.generation) {
+            return Ok(());
+        }
+        Err(format!(
+            "this key of chain {} has left its member list. It cannot come back once the members have changed or its shares were renewed: \
+             make a new cluster for it. If the others still have the key, put their cluster.toml there",
+            key.chain
+        ))
     }
 
     /// Puts a generation in force, with this edition of the member list. A chain that is new here gets its place at the end

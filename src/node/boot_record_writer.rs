@@ -9,7 +9,7 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 use super::error::KeepError;
-use super::watermark_files::Files;
+use super::watermark_files::{Files, unreadable};
 use super::writers::WriterHandle;
 use crate::watermark::{self, BootRecord, BootRecordError, BootRecordSlot, Tag};
 use cosigner_core::state_current::INCARNATIONS;
@@ -61,6 +61,8 @@ impl BootRecordWriter {
         if *tag == Tag::ALONE {
             disk =
                 self.beside.iter().fold(boot_record.with_gone(disk), |disk, it| it.with_gone(disk));
+            // I8: or an older disk, on which they can be read, would be refused only for its other chains.
+            disk.extend(unreadable(&self.watermarks)?);
         }
         // I8: writes to this file would be missing in the boot record, so a rollback of them would
         // not be noticed.

@@ -10,15 +10,14 @@ use tracing::warn;
 use super::clock::wall;
 use super::error::{KeepError, NodeError};
 use super::lost_writes::LostWrites;
-use super::watermark_files::{Files, hand_over};
+use super::watermark_files::{Files, hand_over, unreadable};
 use crate::home::{
     BootRecordPlaces, Home, Loaded, LoadedChain, note_lost_writes, noted_lost_writes,
 };
 use crate::signing::UnconfiguredChain;
 use crate::types::{ChainId, KeyId, PublicKey};
 use crate::watermark::{
-    BootRecord, BootRecordError, Fault, FileError, Sharing, WatermarkFile, file_name, list,
-    sequence_at,
+    BootRecord, BootRecordError, Fault, FileError, Sharing, WatermarkFile, file_name, sequence_at,
 };
 use cosigner_core::state_current::{INCARNATIONS, StateCurrent};
 
@@ -149,9 +148,7 @@ pub(super) fn leave_out(
 /// A file that cannot be read takes no mark, and may be readable again when its chain comes back. It counts as older from now on,
 /// which `state raise` ends as it ends a mark.
 fn note_unreadable(home: &Home) -> Result<(), NodeError> {
-    let unreadable = list(&home.watermarks())?.into_iter().filter_map(Result::err);
-    let names = unreadable.filter_map(|why| Some(why.path.file_name()?.to_str()?.to_owned()));
-    let noted: BTreeMap<String, u64> = names.map(|name| (name, sequence_at(wall()))).collect();
+    let noted = unreadable(&home.watermarks())?;
     if noted.is_empty() {
         return Ok(());
     }

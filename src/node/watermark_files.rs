@@ -12,6 +12,9 @@ use crate::types::{ChainId, KeyId};
 use crate::watermark::{self, Elsewhere, WatermarkFile};
 use cosigner_core::state_current::INCARNATIONS;
 
+/// The length of [`watermark::file_name`]. Other files are no watermarks, and a boot record may have no room for their names.
+const NAME_BYTES: usize = 43;
+
 /// The watermark files of a home, by name.
 pub(super) struct Files {
     whole: Vec<watermark::Stored>,
@@ -53,6 +56,14 @@ impl Files {
             })
             .collect()
     }
+}
+
+/// The files that cannot be read, each with a count of writes above that of every copy from before.
+pub(super) fn unreadable(dir: &Path) -> Result<BTreeMap<String, u64>, watermark::FileError> {
+    let unreadable = watermark::list(dir)?.into_iter().filter_map(Result::err);
+    let names = unreadable.filter_map(|why| Some(why.path.file_name()?.to_str()?.to_owned()));
+    let names = names.filter(|name| name.len() == NAME_BYTES);
+    Ok(names.map(|name| (name, watermark::sequence_at(wall()))).collect())
 }
 
 /// Chains that were ever served, and are not in the settings any more, count as handed over to another signer: they sign again

@@ -30,6 +30,18 @@ pub fn reload(cluster: &Cluster, id: usize) -> String {
     told(cluster.home(id), &["reload"], "")
 }
 
+/// Meanwhile this member cannot start anew, and so does not use a share that it gets.
+pub fn without_reload<T>(cluster: &Cluster, id: usize, action: impl FnOnce() -> T) -> T {
+    let (file, typed) =
+        (cluster.home(id).join("cosigner.toml"), "[node]\nkeys_secret = \"prompt\"\n");
+    let replace =
+        |from, to| fs::write(&file, fs::read_to_string(&file).unwrap().replace(from, to)).unwrap();
+    replace("[node]\n", typed);
+    let done = action();
+    replace(typed, "[node]\n");
+    done
+}
+
 /// Runs `cosigner reshare` beside a member's node.
 pub fn reshare(cluster: &Cluster, id: usize, args: &[&str]) -> Result<String, String> {
     let home = cluster.home(id);

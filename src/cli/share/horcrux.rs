@@ -150,8 +150,8 @@ pub(super) fn check_numbers(listed: &ClusterKey) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "Horcrux numbers its cosigners from 1 without a gap, and the shares of chain {} are those of {holders:?}: let a new cosigner \
-         join, which gets the lowest free number, and the one with the highest leave. Nothing was written",
+        "Horcrux numbers its cosigners from 1 without a gap, and the shares of chain {} are those of {holders:?}: let those above the gap \
+         leave, and new cosigners join, which get the numbers after the highest. Nothing was written",
         listed.chain
     )))
 }

@@ -7,6 +7,7 @@
 mod add_chain;
 mod address;
 mod certificate;
+mod change;
 mod check;
 mod completions;
 mod doctor;
@@ -86,6 +87,10 @@ enum Command {
     Leader(leader::Args),
     Reload(reload::Args),
     Drain(drain::Args),
+    Invite(change::invitation::Args),
+    Join(change::join::Args),
+    Propose(change::propose::Args),
+    Approve(change::approve::Args),
     Reshare(reshare::Args),
     Localnet(localnet::Args),
     #[command(subcommand)]
@@ -194,6 +199,10 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Init(args) => init::run(home, &args),
         Command::Keygen(args) => keygen::run(&home()?, &args),
         Command::Reshare(args) => reshare::run(&home()?, &args),
+        Command::Invite(args) => change::invitation::run(&home()?, &args),
+        Command::Join(args) => change::join::run(&home()?, &args),
+        Command::Propose(args) => change::propose::run(&home()?, &args),
+        Command::Approve(args) => change::approve::run(&home()?, &args),
         Command::Start(args) => start::run(&home()?, &args),
         Command::Status(args) => status::run(&home()?, &args),
         Command::Doctor(args) => doctor::run(&home()?, &args),

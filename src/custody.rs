@@ -18,6 +18,7 @@
 mod adopt;
 mod call;
 mod ceremony;
+mod change;
 mod error;
 mod holders;
 mod member;
@@ -25,6 +26,7 @@ mod secret;
 
 pub use adopt::{Adoption, PublicShard, Shard};
 pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
+pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;
 pub use holders::Wish;
 pub use member::{Local, Member, Peers, Vault};

@@ -1,5 +1,6 @@
 //! A home: its paths, modes and lock, and everything in it opened and checked as a whole.
 
+mod approval;
 mod boot_record_places;
 mod certificates;
 mod directory;
@@ -13,10 +14,11 @@ mod member_list;
 mod noise_identity;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
+pub use approval::{Approval, Validators, read_approval, write_approval};
 pub use boot_record_places::{BootRecordPlaces, note_boot_record};
 pub use certificates::{
     CertificateKeyError, create_next_certificate, read_certificate_key, read_certificates,
-    use_next_certificate, write_certificates,
+    render_certificates, use_next_certificate, write_certificates,
 };
 pub use directory::{Home, HomeError, HomeLock, read_cluster};
 pub use history_files::{read_histories, write_history};

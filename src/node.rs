@@ -14,6 +14,7 @@ mod block_check;
 mod boot_record_writer;
 mod certificate_keeper;
 mod chains;
+mod change_keeper;
 mod clock;
 mod compute;
 mod control_socket;
@@ -50,6 +51,9 @@ mod unserved_key;
 mod watermark_files;
 mod writers;
 
+pub use change_keeper::{
+    ChangeRequest, Welcome, ask_for_welcomes, check_change, list_for, roster_of,
+};
 pub use control_socket::line::CertificateChange;
 pub use control_socket::{
     ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, Shard, ask_node,

@@ -32,10 +32,10 @@ pub use server::serve;
 pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
-    ChainStatus, Counts, Finding, GET_KEY, KeyFaultStatus, LastDenied, LastFailed, LastSignState,
-    LastSigned, Level, MemberStatus, MissingStatus, RawCounts, RecoveryStatus, RefusalStatus,
-    RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus,
-    WatermarkStatus,
+    ChainStatus, ChangeStatus, Counts, Finding, GET_KEY, KeyFaultStatus, LastDenied, LastFailed,
+    LastSignState, LastSigned, Level, MemberStatus, MissingStatus, RawCounts, RecoveryStatus,
+    RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, Status,
+    ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

@@ -213,6 +213,7 @@ const PROGRAM: [Module; 20] = [
             "keystore",
             "raft",
             "protocol",
+            "custody",
             "backend",
             "validator",
             "service",

@@ -22,7 +22,7 @@ use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::ceremony::key_file;
 use crate::support::kms_fault::KmsFault;
 use crate::support::states::{Precommit, horcrux_shard, tmkms};
-use crate::support::{key, ports};
+use crate::support::{key, ports, wait};
 
 use machines::Machines;
 use page::Page;
@@ -197,18 +197,16 @@ fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certifica
     assert!(machines.run("10.0.0.11", &page.take("curl")).contains("200 OK"));
     let reload = page.take("sudo -u cosigner cosigner reload");
     assert!(machines.run("10.0.0.11", &reload).contains("nothing has changed"));
-    let moved = page.take("sudo -u cosigner sed").replace("10.0.0.99", "10.0.0.12");
-    machines.run("10.0.0.11", &moved);
-    machines.wait_ready("10.0.0.11");
-    let begins =
-        ["renew", "accept", "use"].map(|it| format!("sudo -u cosigner cosigner certificate {it}"));
-    let [renew, accept, use_it] = begins.map(|begins| page.take(&begins));
-    let said = machines.run("10.0.0.12", &renew);
-    let certificate = said.lines().next().unwrap().rsplit(' ').next().unwrap();
+    let moved =
+        page.take("sudo -u cosigner cosigner member address").replace("10.0.0.99", "10.0.0.12");
+    machines.wait_linked("10.0.0.12");
+    assert!(machines.run("10.0.0.12", &moved).contains("All members reach this one"));
+    let said = machines.run_typing("10.0.0.12", &page.take(PROPOSE), "y\n");
+    let approve = page::block("docs/shares.md", APPROVE);
     for machine in ["10.0.0.11", "10.0.0.13"] {
-        machines.run(machine, &accept.replace("sha256:…", certificate));
+        machines.run_typing(machine, &approve, shown(&said, "number"));
     }
-    machines.run("10.0.0.12", &use_it);
+    wait_done(&machines, "10.0.0.12", 1);
     machines.wait_ready("10.0.0.12");
     assert_signs_after(&mut validator, LAST);
 }
@@ -231,24 +229,43 @@ fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
     assert!(machines.run("10.0.0.12", &renew).contains("2-of-3, generation 2"));
     assert_signs_after(&mut validator, LAST);
 
+    let begins =
+        [APPROVE, "sudo -u cosigner cosigner invite", "cosigner join", PROPOSE, "systemctl enable"];
+    let [approve, invite, join, add, start] = begins.map(|begins| page.take(begins));
+    let [remove, replace, threshold] = [PROPOSE; 3].map(|begins| page.take(begins));
+    // Member 1 proposes, and these approve.
+    let change = |machines: &mut Machines, propose: &str, others: &[&'static str], typed: &str| {
+        machines.run_typing("10.0.0.11", propose, typed);
+        others.iter().for_each(|machine| drop(machines.run_typing(machine, &approve, typed)));
+    };
+    let bring_in = |machines: &mut Machines,
+                    new: &'static str,
+                    propose: &str,
+                    others: &[&'static str]| {
+        let invitation = machines.run("10.0.0.11", &invite);
+        let join = join
+            .trim_end()
+            .replace("10.0.0.14", new)
+            .replace("INVITATION", invitation.lines().next().unwrap());
+        // In a terminal of its own.
+        machines.run(new, &format!("timeout 120 {join} >screen 2>&1 </dev/null &"));
+        let screen = |machines: &mut Machines, word: &str| {
+            let look =
+                || Some(machines.run(new, "cat screen || true")).filter(|it| it.contains(word));
+            wait::some(Duration::from_secs(60), || format!("{word} on {new}"), look)
+        };
+        let said = screen(machines, "Waiting");
+        let certificate = shown(&said, "line").split(' ').nth(1).unwrap();
+        change(machines, &propose.replace("sha256:…", certificate), others, shown(&said, "number"));
+        screen(machines, "Start it");
+        machines.run(new, &start);
+    };
+
     // A machine is gone, and another one takes its place.
     machines.reboot("10.0.0.13");
     fs::remove_dir_all(machines.path("10.0.0.13", "var/lib/cosigner")).unwrap();
-    let said = machines.run("10.0.0.13", &page.take("install -d"));
-    let certificate = said.split_whitespace().find(|word| word.starts_with("sha256:")).unwrap();
-    let accept = page.take("sudo -u cosigner cosigner certificate accept");
-    for machine in ["10.0.0.11", "10.0.0.12"] {
-        machines.run(machine, &accept.replace("sha256:…", certificate));
-    }
-    machines.run("10.0.0.13", &page.take("systemctl enable --now cosigner"));
-    machines.wait_without_key("10.0.0.13");
-    let renewed = machines.run("10.0.0.12", &page.take(RESHARE));
-    assert!(renewed.contains("2-of-3, generation 3"), "{renewed}");
-    let validators = page::block("docs/members-first.md", "[[validator]]");
-    let file = "/var/lib/cosigner/cosigner.toml";
-    let append = format!("cat >> {file} <<'END'\n\n{validators}END\nsystemctl reload cosigner");
-    machines.run("10.0.0.13", &append);
-    machines.wait_ready("10.0.0.13");
+    bring_in(&mut machines, "10.0.0.13", &replace, &["10.0.0.12"]);
+    COSIGNERS.iter().for_each(|machine| wait_done(&machines, machine, 1));
     machines.stop("10.0.0.11");
     assert_signs_after(&mut validator, LAST + 1);
     machines.start("10.0.0.11");
@@ -256,46 +273,23 @@ fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
     machines.wait_linked("10.0.0.11");
 
     // A fourth one joins, and leaves again.
-    let begins = ["install -d", "sudo -u cosigner cosigner member add", "scp", RESHARE];
-    let [new, add, join, share] = begins.map(|begins| page.take(begins));
-    let said = machines.run("10.0.0.14", &new);
-    let line = said.lines().find(|line| line.contains("sha256:")).unwrap();
-    let certificate = line.split_whitespace().nth(1).unwrap();
-    for machine in COSIGNERS {
-        machines.run(machine, &add.replace("sha256:…", certificate));
-    }
-    // A machine was replaced, so there is a certificates.toml, too.
-    let copy = join.lines().next().unwrap().replace("cluster.toml", "certificates.toml");
-    machines.run("10.0.0.14", &format!("{copy}\n{join}"));
-    machines.wait_without_key("10.0.0.14");
-    for waiting in ["10.0.0.14", "10.0.0.11", "10.0.0.12"] {
-        machines.run(waiting, &format!("{} 2>&1 || true", share.trim_end()));
-    }
-    assert!(machines.run("10.0.0.13", &share).contains("3-of-4"));
-    machines.run("10.0.0.14", &append);
+    let others = ["10.0.0.12", "10.0.0.13"];
+    bring_in(&mut machines, "10.0.0.14", &add, &others);
+    COSIGNERS.iter().for_each(|machine| wait_done(&machines, machine, 2));
     machines.wait_ready("10.0.0.14");
     assert_signs_after(&mut validator, LAST + 2);
-    let [leave, remove] =
-        [RESHARE, "sudo -u cosigner cosigner member remove"].map(|begins| page.take(begins));
-    for waiting in ["10.0.0.14", "10.0.0.11", "10.0.0.12"] {
-        machines.run(waiting, &format!("{} 2>&1 || true", leave.trim_end()));
-    }
-    assert!(machines.run("10.0.0.13", &leave).contains("2-of-3"));
+    change(&mut machines, &remove, &others, "y");
+    COSIGNERS.iter().for_each(|machine| wait_done(&machines, machine, 3));
     machines.stop("10.0.0.14");
-    for machine in COSIGNERS {
-        machines.run(machine, &remove);
-    }
     assert_signs_after(&mut validator, LAST + 3);
 
-    let threshold = page.take(RESHARE);
-    for waiting in ["10.0.0.11", "10.0.0.12"] {
-        assert!(
-            machines
-                .run(waiting, &format!("{} 2>&1", threshold.trim_end()))
-                .contains("waits for its own operator")
-        );
-    }
-    assert!(machines.run("10.0.0.13", &threshold).contains("3-of-3, generation "));
+    change(&mut machines, &threshold, &others, "y");
+    wait_done(&machines, "10.0.0.11", 4);
+    assert!(
+        machines
+            .run("10.0.0.11", "cosigner member list --home /var/lib/cosigner")
+            .contains("3-of-3")
+    );
     assert_signs_after(&mut validator, LAST + 4);
 }
 
@@ -650,4 +644,20 @@ fn a_key_moves_to_other_cosigners_and_back_to_its_node() {
     }
     let said = machines.run("10.0.0.1", &page.take("install -m 0600"));
     assert!(said.contains(&(LAST + 1).to_string()), "{said}");
+}
+
+const PROPOSE: &str = "sudo -u cosigner cosigner propose";
+const APPROVE: &str = "sudo -u cosigner cosigner approve";
+
+/// What a command has printed behind this word.
+fn shown<'s>(said: &'s str, word: &str) -> &'s str {
+    said.lines().find_map(|line| line.strip_prefix(word)).unwrap().trim()
+}
+
+/// Waits until so many approved changes are done on a machine.
+fn wait_done(machines: &Machines, machine: &str, changes: usize) {
+    let log = || fs::read_to_string(machines.path(machine, "log")).unwrap();
+    wait::until(Duration::from_secs(120), log, || {
+        log().matches("the approved change is done").count() >= changes
+    });
 }

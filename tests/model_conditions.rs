@@ -15,6 +15,7 @@ struct Conditions {
     fence: BTreeMap<String, Kept>,
     handover: BTreeMap<String, Kept>,
     another_signer: BTreeMap<String, Kept>,
+    approval: BTreeMap<String, Kept>,
     outside: Vec<Outside>,
 }
 
@@ -42,7 +43,8 @@ fn the_model_and_the_code_have_the_same_conditions() {
     let known: BTreeSet<&str> = guards.iter().map(|guard| guard.name.as_str()).collect();
 
     let mut in_model = BTreeSet::new();
-    for (condition, kept) in list.fence.iter().chain(&list.handover).chain(&list.another_signer) {
+    let parts = [&list.fence, &list.handover, &list.another_signer, &list.approval];
+    for (condition, kept) in parts.into_iter().flatten() {
         match kept {
             Kept::By(guards) => {
                 assert!(!guards.is_empty(), "{condition}: no guard, and no reason");

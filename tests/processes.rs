@@ -13,6 +13,7 @@ mod another_chain;
 mod another_signer;
 mod awskms_backend;
 mod beside;
+mod changes;
 mod chaos;
 mod cluster_conflicts;
 mod cluster_failover;

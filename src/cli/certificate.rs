@@ -147,17 +147,19 @@ fn show(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
     Ok(text)
 }
 
+/// The next certificate of this member, which is made if there is none.
+pub(super) fn next_or_new(home: &Home) -> Result<Identity, Failure> {
+    if let Some(next) = next(home)? {
+        return Ok(next);
+    }
+    let (made, path) =
+        (Identity::generate().map_err(Failure::failed)?, home.next_certificate_key());
+    create_next_certificate(home, &made).map_err(Failure::could_not("write", &path))?;
+    Ok(made)
+}
+
 fn renew(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
-    let path = home.next_certificate_key();
-    let next = match next(home)? {
-        Some(next) => next,
-        None => {
-            let made = Identity::generate().map_err(Failure::failed)?;
-            create_next_certificate(home, &made).map_err(Failure::could_not("write", &path))?;
-            made
-        }
-    };
-    let (me, pin) = (known.me, next.pin());
+    let (me, pin) = (known.me, next_or_new(home)?.pin());
     let others = known.cluster.members().keys().filter(|member| **member != me);
     Ok(format!(
         "The next certificate of member {me}: {pin}\n\

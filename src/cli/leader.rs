@@ -106,6 +106,7 @@ fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
         // Replies to other requests.
         ControlReply::Changed { .. }
         | ControlReply::Step { .. }
+        | ControlReply::Proposed { .. }
         | ControlReply::Shares(_)
         | ControlReply::Finished => Err(Failure::failed("the node gives another answer")),
         ControlReply::Draining { .. } | ControlReply::Drained => {

@@ -2,6 +2,7 @@
 //! the others get to know it by one line. `member add`, `member join`, `member remove` and `member
 //! replace` change them later.
 
+mod address;
 mod change;
 mod drop_key;
 mod lines;
@@ -21,7 +22,8 @@ use crate::home::{Home, read_certificate_key};
 use crate::ops::GET_KEY;
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, CheckNumber, Cluster, Member, MemberId, Threshold};
-use lines::{MemberLine, read_lines};
+pub(super) use lines::{MemberLine, read_lines};
+pub(super) use replace::place_of;
 
 /// Many times what the lines of a cluster have, in bytes.
 const LONGEST_INPUT: u64 = 1 << 20;
@@ -42,6 +44,7 @@ pub(super) enum MemberCommand {
     Join(change::JoinArgs),
     Remove(change::RemoveArgs),
     Replace(replace::Args),
+    Address(address::Args),
     DropKey(drop_key::Args),
 }
 
@@ -89,6 +92,7 @@ pub(super) fn run(home: &Home, command: &MemberCommand) -> Result<(), Failure> {
         MemberCommand::Join(args) => change::join(home, args),
         MemberCommand::Remove(args) => change::remove(home, args),
         MemberCommand::Replace(args) => replace::run(home, args),
+        MemberCommand::Address(args) => address::run(home, args),
         MemberCommand::DropKey(args) => drop_key::run(home, args),
     }
 }
@@ -108,11 +112,11 @@ fn new(home: &Home, address: &HostPort) -> Result<(), Failure> {
     Ok(())
 }
 
-fn new_identity(home: &Home) -> Result<Option<Identity>, Failure> {
+pub(super) fn new_identity(home: &Home) -> Result<Option<Identity>, Failure> {
     read_certificate_key(&home.member_key()).map_err(Failure::refused)
 }
 
-fn make_identity(home: &Home) -> Result<Identity, Failure> {
+pub(super) fn make_identity(home: &Home) -> Result<Identity, Failure> {
     let identity = Identity::generate().map_err(Failure::failed)?;
     let out = Out::make(home.root())?;
     write_file(&Home::new(&out.unfinished).member_key(), identity.to_bytes())?;
@@ -130,7 +134,7 @@ fn list(home: &Home, given: &[String]) -> Result<(), Failure> {
 }
 
 /// The text of all arguments: lines, files with lines, or `-`.
-fn text_of(given: &[String]) -> Result<String, Failure> {
+pub(super) fn text_of(given: &[String]) -> Result<String, Failure> {
     let mut text = String::new();
     for one in given {
         let path = Path::new(one);
@@ -228,7 +232,7 @@ fn known_list(home: &Home, mut lines: Vec<MemberLine>) -> Result<String, Failure
     described(&list, me)
 }
 
-fn forget_new_identity(home: &Home) -> Result<(), Failure> {
+pub(super) fn forget_new_identity(home: &Home) -> Result<(), Failure> {
     let path = home.member_key();
     remove_secret(&path).map(drop).map_err(Failure::could_not("delete", &path))
 }

@@ -92,6 +92,11 @@ pub struct NewNode {
     pub listen: SocketAddr,
 }
 
+/// A `[[validator]]`, after an empty line.
+pub fn validator_table(chain: &ChainId, address: &impl std::fmt::Display) -> String {
+    format!("\n[[validator]]\nchain_id = {}\naddress = {}\n", quoted(chain), quoted(address))
+}
+
 /// `cosigner.toml` with more tables at its end.
 pub fn with_tables(settings: &str, tables: &str) -> Zeroizing<String> {
     let end = if settings.is_empty() || settings.ends_with('\n') { "\n" } else { "\n\n" };
@@ -140,8 +145,7 @@ impl NewChain {
             "{comment}bech32_prefix = {prefix}               # what its addresses begin with, before valcons\n"
         );
         for validator in &self.validators {
-            let address = quoted(validator);
-            rest += &format!("\n[[validator]]\nchain_id = {chain}\naddress = {address}\n");
+            rest += &validator_table(&self.chain, validator);
         }
         if self.validators.is_empty() {
             rest += &format!(

@@ -114,8 +114,16 @@ impl Holders {
 
     /// Whether these steps lead to what is wanted. None of them withstands fewer members that lie than both ends do.
     pub(super) fn has_way(&self, wanted: &Self, away: &BTreeSet<MemberId>) -> bool {
-        let steps = std::iter::successors(Some(self.clone()), |at| at.next(wanted, away));
-        steps.take(MOST_STEPS).any(|at| at == *wanted)
+        self.way_to(wanted, away).any(|at| at == *wanted)
+    }
+
+    /// These holders, and those of each step.
+    pub(super) fn way_to(
+        &self,
+        wanted: &Self,
+        away: &BTreeSet<MemberId>,
+    ) -> impl Iterator<Item = Self> {
+        std::iter::successors(Some(self.clone()), |at| at.next(wanted, away)).take(MOST_STEPS)
     }
 
     /// How many holders may lie, or have an old disk, without a double sign: 2t > n + f.

@@ -133,6 +133,14 @@ pub fn write_certificates(
     cluster: &Cluster,
     certificates: &Certificates,
 ) -> io::Result<()> {
+    replace_private(
+        &home.certificates_toml(),
+        render_certificates(cluster, certificates).as_bytes(),
+    )
+}
+
+/// The text of `certificates.toml`.
+pub fn render_certificates(cluster: &Cluster, certificates: &Certificates) -> String {
     let mut text = String::from(
         "# The certificates of members that were renewed, or have left; cluster.toml keeps their first ones.\n\
          # Written by the node and by `cosigner certificate`, never by hand.\n",
@@ -158,7 +166,7 @@ pub fn write_certificates(
     for (member, pins) in left {
         let _ = writeln!(text, "\n[[left]]\nid = {member}\ncertificates = [{}]", quoted(&pins));
     }
-    replace_private(&home.certificates_toml(), text.as_bytes())
+    text
 }
 
 #[cfg(test)]

@@ -21,6 +21,8 @@ pub enum MemberChange {
     Add(Vec<NewMember>),
     /// These leave. They have no share any more.
     Remove(Vec<MemberId>),
+    /// This one is at another address. That makes no new edition: addresses are in no hash.
+    Move(MemberId, String),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,6 +44,10 @@ impl MemberChange {
     ) -> Result<Option<Cluster>, String> {
         let mut members: Vec<Member> = list.members().values().cloned().collect();
         match self {
+            Self::Move(member, address) => {
+                let next = list.moved(&[(*member, address.clone())].into()).map_err(text)?;
+                return Ok((next != *list).then_some(next));
+            }
             Self::Add(joining) => {
                 for &NewMember { ref address, certificate } in joining {
                     if list.member_by_pin(certificate).is_none() {
@@ -80,7 +86,17 @@ impl MemberChange {
         node: &NodeSettings,
     ) -> Result<NextList, String> {
         let (_, known) = certificates(home, list, node.id).map_err(text)?;
-        let next = self.apply(&without_ended_whole_keys(home, list), &known, node.id)?;
+        let next = match self {
+            Self::Move(member, _) if node.addresses.contains_key(member) => {
+                let file = home.cosigner_toml();
+                return Err(format!(
+                    "[node] addresses in {} names member {member}: change it there, and reload",
+                    file.display()
+                ));
+            }
+            Self::Move(..) => self.apply(list, &known, node.id)?,
+            _ => self.apply(&without_ended_whole_keys(home, list), &known, node.id)?,
+        };
         let next = next.unwrap_or_else(|| list.clone());
         if let Some(id) = node.addresses.keys().find(|id| !next.members().contains_key(id)) {
             return Err(format!(

@@ -23,6 +23,7 @@ use zeroize::Zeroizing;
 
 use self::line::{ANSWERING, MOST_BYTES, Near, to_line};
 use super::certificate_keeper::CertificateKeeper;
+use super::change_keeper::ChangeKeeper;
 use super::drain::{give_up_leadership, obstacle};
 use super::member_keeper::MemberKeeper;
 use super::reload::Reloader;
@@ -66,12 +67,13 @@ pub(super) struct Keepers {
     pub(super) certificates: Option<CertificateKeeper>,
     pub(super) shares: Option<Arc<ShareMaker>>,
     pub(super) members: Option<MemberKeeper>,
+    pub(super) changes: Option<Arc<ChangeKeeper>>,
     pub(super) reloader: Reloader,
 }
 
 impl Keepers {
     pub(super) const fn alone(reloader: Reloader) -> Self {
-        Self { certificates: None, shares: None, members: None, reloader }
+        Self { certificates: None, shares: None, members: None, changes: None, reloader }
     }
 }
 
@@ -215,6 +217,10 @@ impl ControlHandler {
             },
             Ok(ControlRequest::Members(change)) => match &self.keepers.members {
                 Some(keeper) => keeper.change(change).await,
+                None => ControlReply::Unfit { why: "this node signs alone".to_owned() },
+            },
+            Ok(ControlRequest::Change(request)) => match &self.keepers.changes {
+                Some(keeper) => keeper.request(request).await,
                 None => ControlReply::Unfit { why: "this node signs alone".to_owned() },
             },
             Err(why) => ControlReply::Unfit { why: format!("malformed request: {why}") },

@@ -1,10 +1,11 @@
-//! The steps of making shares that other members ask this one for.
+//! What other members ask this one for: steps of making shares, and how far it is with a change or a reload.
 
 use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::change_keeper::{ChangeCall, ChangeKeeper, WELCOME};
 use super::reload::{ReloadCall, Reloader};
 use super::share_calls::Envelope;
 use super::share_maker::ShareMaker;
@@ -23,6 +24,7 @@ pub(super) struct ShareCalls {
 pub(super) struct Answerer {
     maker: Arc<ShareMaker>,
     reloader: Reloader,
+    changes: Arc<ChangeKeeper>,
 }
 
 /// How many steps are done at the same time. Each of 14 others may wait for one that waits for all others.
@@ -35,9 +37,14 @@ impl Default for ShareCalls {
 }
 
 impl ShareCalls {
-    pub(super) fn begin(&self, maker: Arc<ShareMaker>, reloader: Reloader) {
+    pub(super) fn begin(
+        &self,
+        maker: Arc<ShareMaker>,
+        reloader: Reloader,
+        changes: Arc<ChangeKeeper>,
+    ) {
         // Once in a process.
-        let _ = self.maker.set(Answerer { maker, reloader });
+        let _ = self.maker.set(Answerer { maker, reloader, changes });
     }
 
     /// Waits until one more step may be done. However many calls a member makes, those that wait end with its patience.
@@ -49,6 +56,12 @@ impl ShareCalls {
 
 impl Answerer {
     pub(super) async fn answer(&self, from: MemberId, call: &[u8]) -> SecretJson {
+        if call == WELCOME {
+            return SecretJson::of(&self.changes.welcome(from).await, b"");
+        }
+        if let Ok(call) = self.open::<ChangeCall>(from, call).await {
+            return SecretJson::of(&self.changes.answer(from, call).await, b"");
+        }
         if let Ok(call) = self.open::<ReloadCall>(from, call).await {
             return SecretJson::of(&self.reloader.answer(call).await, b"");
         }

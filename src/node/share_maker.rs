@@ -290,7 +290,9 @@ impl HomeVault {
     /// Members join or leave. Returns the list as this member uses it from now on.
     pub(super) async fn change_members(&self, change: MemberChange) -> Result<Cluster, String> {
         // What others answer to a state recovery may name former members.
-        if self.status().await?.snapshot.recovery.is_some() {
+        // A machine that has moved hears no answer before it has told its address.
+        let is_move = matches!(change, MemberChange::Move(..));
+        if !is_move && self.status().await?.snapshot.recovery.is_some() {
             return Err(
                 "this node still asks the others what it has signed: wait until `cosigner status` shows it as ready, or stop it \
                         for this"
@@ -324,7 +326,7 @@ impl HomeVault {
     }
 
     /// I8: a copy of this home from before the change has to ask the others.
-    async fn count_change(&self) -> Result<(), String> {
+    pub(super) async fn count_change(&self) -> Result<(), String> {
         let (counted, done) = oneshot::channel();
         let sent = self.events.send(Event::HomeChanges(counted)).is_ok();
         let why = "its disk refuses to note that shares change: see its log";

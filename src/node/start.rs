@@ -18,6 +18,7 @@ use super::background::{readmit_voters, serve_raft_commands, tell_leader};
 use super::boot_record_writer::BootRecordWriter;
 use super::certificate_keeper::CertificateKeeper;
 use super::chains::{ChainParts, KeyFacts};
+use super::change_keeper::{ChangeKeeper, Parts};
 use super::clock::wall;
 use super::compute::Compute;
 use super::control_socket::{ControlHandler, ControlSocket, DrainCalls, Keepers};
@@ -203,7 +204,7 @@ impl Node {
             parts.add(me, place.listed().as_deref(), chain, loaded, &watermarks, &events)?;
         }
         let explainer = place.explainer(memory);
-        let keepers = place.keepers(&home, origin, &parts, &events)?;
+        let keepers = place.keepers(&home, origin, &parts, &events, &control)?;
         let (cluster, network, raft_parts, incarnations) = AsMember::parts(place.member);
         let boot_record =
             BootRecordWriter::new(place.boot_record, place.beside, watermarks, parts.handles);
@@ -322,6 +323,7 @@ impl Node {
             disk_free: watch_disk(home),
             peer_id: self.peer_id.clone(),
             observed: observed.subscribe(),
+            change: keepers.changes.as_ref().map(|it| it.status.subscribe()),
         };
         tokio::spawn(Observer::new(source.clone(), observed).run());
         let (drain, drain_calls) = DrainCalls::new();
@@ -445,6 +447,7 @@ impl Place {
         origin: &Origin,
         parts: &ChainParts,
         events: &UnboundedSender<Event>,
+        control: &Control,
     ) -> Result<Keepers, NodeError> {
         let Some(member) = &mut self.member else {
             return Ok(Keepers::alone(Reloader::new(origin, None)));
@@ -474,10 +477,22 @@ impl Place {
         let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
         let members = Members { me, list: member.cluster.clone(), others: others.clone() };
         let reloader = Reloader::new(origin, Some(members));
-        let maker = Arc::new(ShareMaker::new(me, others, vault));
-        member.share_calls.begin(Arc::clone(&maker), reloader.clone());
-        let members = Some(MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup)));
-        Ok(Keepers { certificates: Some(certificates), shares: Some(maker), members, reloader })
+        let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
+        let members = MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup));
+        let parts = Parts {
+            home: home.clone(),
+            me,
+            others,
+            certificates: certificates.clone(),
+            members: members.clone(),
+            shares: Arc::clone(&maker),
+            reloader: reloader.clone(),
+            control: control.clone(),
+        };
+        let changes = ChangeKeeper::start(parts, &self.options.start);
+        member.share_calls.begin(Arc::clone(&maker), reloader.clone(), Arc::clone(&changes));
+        let (certificates, members, changes) = (Some(certificates), Some(members), Some(changes));
+        Ok(Keepers { certificates, shares: Some(maker), members, changes, reloader })
     }
 
     fn explainer(&self, memory: Memory) -> Explainer {

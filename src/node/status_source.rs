@@ -46,6 +46,8 @@ pub(super) struct StatusSource {
     pub(super) explainer: Explainer,
     /// What is left for this user on the disk of the home, in bytes.
     pub(super) disk_free: watch::Receiver<Option<u64>>,
+    /// What the change that is approved here waits for; `None` for a node alone.
+    pub(super) change: Option<watch::Receiver<Option<crate::ops::ChangeStatus>>>,
     /// What `noise://` validators know this signer by.
     pub(super) peer_id: Option<String>,
     pub(super) observed: watch::Receiver<Observed>,
@@ -149,6 +151,7 @@ impl StatusSource {
             raft_failed: leadership.and_then(|leadership| leadership.failed),
             peer_id: self.peer_id.clone(),
             disk_free_bytes: *self.disk_free.borrow(),
+            change: self.change.as_ref().and_then(|it| it.borrow().clone()),
             findings: Vec::new(),
         };
         assess(&mut status);

@@ -44,6 +44,9 @@ pub struct Status {
     /// What is left for this user on the disk of the home.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub disk_free_bytes: Option<u64>,
+    /// What the change that is approved here waits for.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub change: Option<ChangeStatus>,
     /// How a member without a key gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub get_key: Option<String>,
@@ -61,6 +64,12 @@ pub struct Status {
     /// The gRPC service; absent if it is turned off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceStatus>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChangeStatus {
+    pub text: String,
+    pub remedy: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

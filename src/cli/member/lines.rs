@@ -12,14 +12,14 @@ const PIN: &str = "sha256:";
 const HEX_DIGITS: usize = 64;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct MemberLine {
-    pub(super) address: HostPort,
-    pub(super) certificate: CertificatePin,
+pub(in crate::cli) struct MemberLine {
+    pub(in crate::cli) address: HostPort,
+    pub(in crate::cli) certificate: CertificatePin,
 }
 
 impl MemberLine {
     /// By address: IP addresses as numbers, then names.
-    pub(super) fn order(&self) -> (bool, Option<IpAddr>, HostPort) {
+    pub(in crate::cli) fn order(&self) -> (bool, Option<IpAddr>, HostPort) {
         let ip = self.address.host().parse().ok();
         (ip.is_none(), ip, self.address.clone())
     }
@@ -33,7 +33,7 @@ impl fmt::Display for MemberLine {
 
 /// Reads lines as people paste them from a mail or a chat: with quotes, marks of a citation, and line ends in other
 /// places. Nothing that has a meaning is left out.
-pub(super) fn read_lines(text: &str) -> Result<Vec<MemberLine>, Failure> {
+pub(in crate::cli) fn read_lines(text: &str) -> Result<Vec<MemberLine>, Failure> {
     // Brackets belong to IPv6 addresses.
     let is_mark = |c: char| !c.is_ascii_alphanumeric() && !"[]".contains(c);
     let words = text.split_whitespace().map(|word| word.trim_matches(is_mark));

@@ -79,7 +79,7 @@ pub(super) fn list_of_another(home: &Home) -> Result<Cluster, Failure> {
     Ok(home.cluster()?)
 }
 
-pub(super) fn place_of(cluster: &Cluster, member: MemberId) -> Result<Cosigner, Failure> {
+pub(in crate::cli) fn place_of(cluster: &Cluster, member: MemberId) -> Result<Cosigner, Failure> {
     let addresses = cluster.members().values().map(|member| member.address.parse::<HostPort>());
     let addresses: Vec<HostPort> = addresses.collect::<Result<_, _>>().map_err(Failure::usage)?;
     // Which of them share a machine was said when they were made.

@@ -10,8 +10,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use crate::custody::{SecretJson, Shard};
+use crate::custody::{Change, SecretJson, Shard};
 use crate::home::{Home, MemberChange};
+use crate::node::change_keeper::ChangeRequest;
 use crate::node::reload::Reload;
 use crate::protocol::Certificates;
 use crate::types::{CertificatePin, ChainId, MemberId};
@@ -33,6 +34,8 @@ pub enum ControlRequest {
     Certificate(CertificateChange),
     /// Add members to the list of this one, or remove them.
     Members(MemberChange),
+    /// What is proposed once, and approved on each member.
+    Change(ChangeRequest),
     /// Make a key with all members. Replies follow until it is there.
     NewKey {
         chain: ChainId,
@@ -77,6 +80,11 @@ pub enum ControlReply {
     Changed {
         /// Whether they were not before.
         changed: bool,
+    },
+    /// The change that these members have approved.
+    Proposed {
+        change: Change,
+        by: Vec<MemberId>,
     },
     /// A step of making shares is done. More replies follow.
     Step {

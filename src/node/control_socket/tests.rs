@@ -41,6 +41,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         explainer: Explainer { me, memory, others: None },
         disk_free: watch::channel(None).1,
         peer_id: None,
+        change: None,
         observed: watch::channel(Default::default()).1,
     };
     fs::write(home.cosigner_toml(), "").unwrap();

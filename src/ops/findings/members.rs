@@ -28,6 +28,7 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
     findings.extend(unable(view, own));
     findings.extend(apart(view, own));
     findings.extend(outdated(view));
+    findings.extend(change(view, own));
     findings
 }
 
@@ -170,6 +171,14 @@ fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
         text,
         "make room on it: that cosigner signs on, and may not start again",
     ))
+}
+
+/// Each member that has approved a change says what it waits for. One of them is enough.
+fn change(view: &View, own: &Status) -> Option<Finding> {
+    let said = |status: &Status| Some((status.node_id, status.change.clone()?));
+    let (member, change) = said(own).or_else(|| view.statuses().find_map(said))?;
+    let text = format!("member {member} has approved a change of members: {}", change.text);
+    Some(Finding::warning("change_waits", text, change.remedy))
 }
 
 fn raft(status: &Status) -> Option<Finding> {

@@ -23,6 +23,7 @@ fn status(chain: &str, validator: &str) -> Status {
         findings: vec![],
         raft_failed: None,
         peer_id: None,
+        change: None,
         disk_free_bytes: Some(7 << 30),
         members: vec![],
         members_edition: None,

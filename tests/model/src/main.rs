@@ -2,6 +2,7 @@
 //! needed. `README.md` says what a step stands for.
 
 mod another_signer;
+mod approval;
 mod clusters;
 mod fence;
 mod forget;
@@ -37,6 +38,7 @@ Usage: scripts/model COMMAND [OPTIONS]
   deep          the large clusters, as far as the time goes
   handover      a key is handed over to new shares; then without one condition after the other
   signer        another signer goes on with the key; then without one condition after the other
+  approval      a change of members is approved on each; then without one condition after the other
 
   --only TEXT   those with TEXT in their name, such as '3-of-4', 'NoTag'
   --seconds N   for each cluster: 60 if absent, for `deep` 120, for `handover` and `signer` 240
@@ -50,7 +52,7 @@ No cluster may reach a state in which
   - nothing but faults can happen any more, and a member that runs is not proven, or nothing is
     signed though all were asked for the same.
 In `handover` each member that stays has to find enough signers, too; in `signer` nothing may be signed that the
-other one may sign.
+other one may sign; in `approval` no member may deal for what its operator does not want.
 Exits with 1 if that is not so, if a search could not finish, but for `deep`, or if a missing condition was not missed.
 conditions.toml says what keeps each condition in the code.
 
@@ -111,12 +113,14 @@ fn main() -> ExitCode {
             clusters.and(small(&arguments, |options| {
                 handover::check(handover::quick(), options);
                 another_signer::check(options);
+                approval::check(options);
             }))
         }
         "deep" => check(&arguments, Part::Deep),
         "mutations" => mutations(&arguments),
         "handover" => small(&arguments, handover::run),
         "signer" => small(&arguments, another_signer::run),
+        "approval" => small(&arguments, approval::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -129,8 +133,9 @@ fn main() -> ExitCode {
         list::is_complete("fence", guards().iter().map(|guard| guard.mutation)),
         list::is_complete("handover", handover::conditions()),
         list::is_complete("another-signer", another_signer::conditions()),
+        list::is_complete("approval", approval::conditions()),
     ];
-    let held = is_right && count > 0 && are_listed == [true; 3];
+    let held = is_right && count > 0 && are_listed == [true; 4];
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

@@ -1,0 +1,160 @@
+//! `approve`, and the question that `propose` asks, too.
+
+use std::fmt::Write as _;
+use std::io::{self, BufRead as _, Read as _, Write as _};
+
+use super::{ask, members};
+use crate::cli::{Failure, note, print};
+use crate::custody::{Change, Machine, Role};
+use crate::home::{Home, KnownMembers};
+use crate::node::{ChangeRequest, ControlReply};
+use crate::types::{Cluster, members_and_verb};
+
+/// What is read of an answer, in bytes.
+const LONGEST_ANSWER: u64 = 256;
+
+/// Approve the change of members that another cosigner has proposed
+///
+/// No cosigner changes who holds the key because another one says so. This shows what would change, and asks for the number that each new
+/// machine shows **on its own screen**, or else for `y`. The change is carried out when all have approved and run; `cosigner status`
+/// says who is missing. An approval outlives a restart, but not a reboot.
+///
+/// A script cannot read what it approves: let it run the same `cosigner propose` on each member instead.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner approve --home /var/lib/cosigner
+  cosigner approve --withdraw
+
+Exit codes: 0 approved; 1 no node runs; 2 there is nothing to approve, or it does not fit; 3 a number is wrong, or you said no.")]
+pub(in crate::cli) struct Args {
+    #[command(flatten)]
+    answers: Answers,
+    /// Take the approval of this member back
+    #[arg(long, conflicts_with_all = ["number", "yes"])]
+    withdraw: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Answers {
+    /// The number that a new machine shows, instead of typing it; may be repeated
+    #[arg(long, value_name = "DIGITS")]
+    number: Vec<String>,
+    /// Do not ask for `y`. Numbers are needed all the same
+    #[arg(long)]
+    yes: bool,
+}
+
+pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let known = members(home)?;
+    if args.withdraw {
+        return print(match ask(home, ChangeRequest::Withdraw)? {
+            ControlReply::Changed { changed: true } => {
+                "withdrawn. What was carried out already stays: `cosigner member list` shows it\n"
+            }
+            _ => "nothing was approved here\n",
+        });
+    }
+    let ControlReply::Proposed { change, by } = ask(home, ChangeRequest::Show)? else {
+        return Err(Failure::failed("the node names no change"));
+    };
+    note(format_args!("{} approved this change:", members_and_verb(&by, "has", "have")));
+    approve(home, &known, change, &args.answers)
+}
+
+/// Shows a change, asks the operator, and gives his approval to the node.
+pub(super) fn approve(
+    home: &Home,
+    known: &KnownMembers,
+    change: Change,
+    answers: &Answers,
+) -> Result<(), Failure> {
+    note(format_args!("{}", described(&change, &known.cluster).trim_end()));
+    let is_strange = |it: &&Machine| {
+        it.member != known.me && !known.certificates.accepts(it.member, it.certificate)
+    };
+    let strange: Vec<&Machine> = change.machines.iter().filter(is_strange).collect();
+    strange.iter().try_for_each(|machine| check_number(&change, machine, &answers.number))?;
+    if strange.is_empty()
+        && !answers.yes
+        && !["y", "yes"].contains(&typed("Approve it? [y/N] ")?.to_lowercase().as_str())
+    {
+        return Err(Failure::refused("nothing was approved"));
+    }
+    ask(home, ChangeRequest::Approve(change))?;
+    print(
+        "approved. It is carried out when all have run `cosigner approve`, and run; `cosigner status` says who is missing\n",
+    )
+}
+
+/// The program compares, not the eye. Whoever proposes a machine of his own cannot make it have the number of the true one.
+fn check_number(change: &Change, machine: &Machine, given: &[String]) -> Result<(), Failure> {
+    let Machine { address, certificate, .. } = machine;
+    let digits = |text: &str| text.chars().filter(char::is_ascii_digit).collect::<String>();
+    let expected = digits(
+        &change.before.number_of(address, *certificate).map_err(Failure::failed)?.to_string(),
+    );
+    let given = match given.is_empty() {
+        true => &[typed(&format!("Type the number that {address} shows on its own screen: "))?][..],
+        false => given,
+    };
+    if given.iter().any(|number| digits(number) == expected) {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "that is not the number of the machine that is proposed for {address}, so nothing was approved. If you have typed it right, its \
+         line or its invitation was changed on the way, or the invitation is from before other members came or went"
+    )))
+}
+
+fn typed(question: &str) -> Result<String, Failure> {
+    let failed = |why| Failure::failed(format!("cannot ask: {why}; nothing was approved"));
+    io::stderr().write_all(question.as_bytes()).map_err(failed)?;
+    let mut answer = String::new();
+    if io::stdin().lock().take(LONGEST_ANSWER).read_line(&mut answer).map_err(failed)? == 0 {
+        // Without an answer, the question's line has not ended.
+        note(format_args!(""));
+    }
+    Ok(answer.trim().to_owned())
+}
+
+/// All that a change does, in plain words.
+fn described(change: &Change, list: &Cluster) -> String {
+    let mut text = String::new();
+    // Writing to a String does not fail.
+    for Machine { member, role, address, .. } in &change.machines {
+        let _ = match role {
+            Role::Joins => {
+                writeln!(text, "  {address} joins as member {member}, and gets a share of each key")
+            }
+            Role::Replaces => writeln!(
+                text,
+                "  {address} takes the place of member {member}, and gets its shares. The former machine must never run again"
+            ),
+            Role::Renews => writeln!(
+                text,
+                "  member {member} gets a new certificate, and its present one is refused from then on"
+            ),
+        };
+    }
+    for member in &change.leaving {
+        let address = list.members().get(member).map_or("", |it| &it.address);
+        let _ = writeln!(
+            text,
+            "  member {member} ({address}) leaves, and has no share any more. Stop it for good afterwards"
+        );
+    }
+    for (chain, t) in change.thresholds.iter().filter(|_| !change.is_renewal()) {
+        let Some(key) = list.keys().get(chain) else { continue };
+        let Some(now) = key.threshold else { continue };
+        let wish = change.wish(chain);
+        let holders = key
+            .verifying_shares
+            .keys()
+            .filter(|it| !wish.with.contains(it) && !wish.without.contains(it));
+        let n = holders.count().saturating_add(wish.with.len());
+        let _ =
+            writeln!(text, "  chain {chain}: {t} of {n} sign then, now {} of {}", now.t(), now.n());
+    }
+    text
+}

@@ -1,0 +1,125 @@
+//! `invite`. An invitation tells a new machine who the members are. It has no secret and opens nothing, so it neither expires nor is used up.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD as BASE64;
+use sha2::{Digest as _, Sha256};
+
+use super::members;
+use crate::cli::{Failure, note, print};
+use crate::custody::Roster;
+use crate::home::Home;
+use crate::node::roster_of;
+use crate::types::{CertificatePin, HostPort, MemberId, SetupHash};
+
+const PREFIX: &str = "cosigner-1-";
+
+/// So many bytes of a hash tell a line that was cut or mistyped.
+const CHECK_BYTES: usize = 4;
+
+/// Print the invitation with which a new machine joins this cluster
+///
+/// It names the members, has no secret in it, and changes nothing. Give it to `cosigner join` on each new machine.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  cosigner invite --home /var/lib/cosigner")]
+pub(in crate::cli) struct Args {}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Invitation {
+    pub(super) roster: Roster,
+    pub(super) addresses: BTreeMap<MemberId, String>,
+}
+
+pub(in crate::cli) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
+    let known = members(home)?;
+    let addresses =
+        known.cluster.members().values().map(|it| (it.id, it.address.clone())).collect();
+    print(&format!(
+        "{}\n",
+        Invitation { roster: roster_of(&known.cluster, &known.certificates), addresses }
+    ))?;
+    note(format_args!(
+        "On each new machine, run `cosigner join --address HOST:PORT` with this line."
+    ));
+    Ok(())
+}
+
+/// The name of the list; of each member its number, its certificate, and its address with a line end; the check.
+impl fmt::Display for Invitation {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut bytes = self.roster.name.0.to_vec();
+        for ((member, certificate), address) in
+            self.roster.members.iter().zip(self.addresses.values())
+        {
+            bytes.extend(member.get().to_be_bytes());
+            bytes.extend(certificate.0);
+            bytes.extend(address.bytes().chain([b'\n']));
+        }
+        let check = Sha256::digest(&bytes);
+        bytes.extend(check.iter().take(CHECK_BYTES));
+        write!(f, "{PREFIX}{}", BASE64.encode(bytes))
+    }
+}
+
+impl FromStr for Invitation {
+    type Err = &'static str;
+
+    /// A mail program may have broken the line, or quoted it.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text: String =
+            text.chars().filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c)).collect();
+        let text = text
+            .strip_prefix(PREFIX)
+            .ok_or("this is no invitation: `cosigner invite` on a member prints one")?;
+        let invitation = BASE64.decode(text).ok().and_then(|bytes| decode(&bytes));
+        invitation.ok_or(
+            "the invitation is not whole: copy all of the line that `cosigner invite` has printed",
+        )
+    }
+}
+
+fn decode(bytes: &[u8]) -> Option<Invitation> {
+    let (bytes, check) = bytes.split_last_chunk::<CHECK_BYTES>()?;
+    let (name, mut rest) =
+        bytes.split_first_chunk().filter(|_| Sha256::digest(bytes).starts_with(check))?;
+    let (mut members, mut addresses) = (BTreeMap::new(), BTreeMap::new());
+    while let Some((member, more)) = rest.split_first_chunk() {
+        let member = MemberId::new(u16::from_be_bytes(*member).into()).ok()?;
+        let (certificate, more) = more.split_first_chunk()?;
+        let (address, more) =
+            more.split_at_checked(more.iter().position(|byte| *byte == b'\n')?)?;
+        members.insert(member, CertificatePin(*certificate));
+        addresses
+            .insert(member, str::from_utf8(address).ok()?.parse::<HostPort>().ok()?.to_string());
+        rest = more.get(1..)?;
+    }
+    Some(Invitation { roster: Roster { name: SetupHash(*name), members }, addresses })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_invitation_is_read_as_people_paste_it_and_never_when_it_is_not_whole() {
+        let ids = [1, 2, 10].map(|it| MemberId::new(it).unwrap());
+        let members = ids.iter().map(|id| (*id, CertificatePin([10; 32]))).collect();
+        let addresses = ids
+            .into_iter()
+            .zip(["10.0.0.1:2222", "[fd00::1]:1", "a.example:2"].map(str::to_owned))
+            .collect();
+        let invitation =
+            Invitation { roster: Roster { name: SetupHash([3; 32]), members }, addresses };
+        let line = invitation.to_string();
+        let (first, second) = line.split_at(70);
+        for text in [line.clone(), format!("> \"{first}\r\n> {second}\".")] {
+            assert_eq!(text.parse(), Ok(invitation.clone()));
+        }
+        for end in 0..line.len() {
+            assert!(line.get(..end).unwrap().parse::<Invitation>().is_err(), "{end}");
+        }
+    }
+}

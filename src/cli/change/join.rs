@@ -1,0 +1,287 @@
+//! `join`.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::lchown;
+use std::path::Path;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use super::invitation::Invitation;
+use crate::cli::address::host_port;
+use crate::cli::member::{MemberLine, forget_new_identity, make_identity, new_identity, place_of};
+use crate::cli::provision::{check_absent, write_joining};
+use crate::cli::state::now;
+use crate::cli::{Failure, note, print, shown};
+use crate::config::{HostPort, parse_cluster, render_cluster};
+use crate::custody::Change;
+use crate::fs::replace_private;
+use crate::home::{Approval, Home, Validators, write_approval};
+use crate::node::{Welcome, ask_for_welcomes};
+use crate::protocol::Identity;
+use crate::types::{CertificatePin, Cluster, Member, MemberId, name_members};
+
+/// How often the members are asked. Each logs a machine that it refuses.
+const ASK_AGAIN: Duration = Duration::from_secs(1);
+
+/// How often it says why members have not answered.
+const EXPLAIN_AGAIN: Duration = Duration::from_secs(60);
+
+/// How often they are asked again for those that are missing, once more than half have answered.
+const LAST_CALLS: u32 = 3;
+
+/// The home and the user of the package's unit.
+const SERVICE_HOME: &str = "/var/lib/cosigner";
+const SERVICE_USER: &str = "cosigner";
+
+/// Make this machine a member of the cluster that has invited it
+///
+/// Prints the line of this machine and its number, and waits. Give the line to `cosigner propose --add` or `--replace` on one member. Each
+/// operator has to type the number: let him read it **from this screen**. When all have approved, this makes the home: member list,
+/// certificates, and what all members have alike of `identity.json` and of their validators. Start the node then. It gets its shares
+/// and the settings of the chains, and signs.
+///
+/// If it is interrupted, run it again: line and number stay the same. Run as root, it gives /var/lib/cosigner to the user `cosigner`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  cosigner join --home /var/lib/cosigner --address 10.0.0.14:2222 cosigner-1-Qm9…
+
+Exit codes: 0 done; 1 the disk failed; 2 bad usage; 3 the home belongs to a node already.")]
+pub(in crate::cli) struct Args {
+    /// Where the other members reach this machine
+    #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
+    address: HostPort,
+    /// What `cosigner invite` has printed on a member
+    #[arg(value_name = "INVITATION")]
+    invitation: Invitation,
+}
+
+/// What more than half of the members have told.
+#[derive(PartialEq)]
+struct Told {
+    me: MemberId,
+    change: Change,
+    list: Cluster,
+    certificates: String,
+}
+
+pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> Result<(), Failure> {
+    check_absent([home.cosigner_toml(), home.keys(), home.state()], "--home")?;
+    let identity = new_identity(home)?.map_or_else(|| make_identity(home), Ok)?;
+    let line = MemberLine { address: address.clone(), certificate: identity.pin() };
+    let number = invitation
+        .roster
+        .number_of(&address.to_string(), line.certificate)
+        .map_err(Failure::failed)?;
+    print(&format!("line    {line}\nnumber  {number}\n"))?;
+    note(format_args!(
+        "On one member, run `cosigner propose --add` with this line, or `--replace` if this machine takes the place of a lost one. On the \
+         others, run `cosigner approve`. Each asks for the number. Waiting for them…"
+    ));
+    let (told, welcomes) = wait_for_members(invitation, &line, &identity)?;
+
+    let write = |path: &Path, text: &str| {
+        replace_private(path, text.as_bytes()).map_err(Failure::could_not("write", path))
+    };
+    write(&home.cluster_toml(), &render_cluster(&told.list))?;
+    write(&home.certificates_toml(), &told.certificates)?;
+    match alike(welcomes.values().map(|it| &it.identity)).and_then(Option::as_ref) {
+        Some(identity) => write(&home.identity_json(), &identity.0)?,
+        None => note(format_args!(
+            "The members have no identity.json in common: copy one here if a validator uses noise://."
+        )),
+    }
+    let validators = common_validators(&welcomes, address);
+    write_joining(home, &place_of(&told.list, told.me)?, &identity, &told.list, now())?;
+    let approval = Approval { change: told.change, is_before_first_start: true, validators };
+    write_approval(home, Some(&approval)).map_err(Failure::could_not("write", &home.state()))?;
+    forget_new_identity(home)?;
+    give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
+    print(&format!(
+        "This is member {} now. Start it, and it gets its shares: systemctl enable --now cosigner\n\
+         When `cosigner status` names no change any more, back up keys/ of all members.\n",
+        told.me
+    ))
+}
+
+/// Asks until more than half of the members tell the same. Returns that, and the answers of those who have told it.
+fn wait_for_members(
+    invitation: &Invitation,
+    line: &MemberLine,
+    identity: &Identity,
+) -> Result<(Told, BTreeMap<MemberId, Welcome>), Failure> {
+    let (list, me) = list_to_dial(invitation, line)?;
+    let (mut said, mut last_calls) = (BTreeSet::new(), 0);
+    let mut explained = Instant::now();
+    loop {
+        let replies = ask_for_welcomes(&list, me, identity).map_err(Failure::failed)?;
+        if explained.elapsed() > EXPLAIN_AGAIN {
+            let whys: String = replies
+                .values()
+                .filter_map(|it| Some(format!("\n  {}", shown(it.as_ref().err()?))))
+                .collect();
+            note(format_args!(
+                "Still waiting. Members refuse this machine until all have approved it.{whys}"
+            ));
+            explained = Instant::now();
+        }
+        let welcomes: BTreeMap<MemberId, Welcome> =
+            replies.into_iter().filter_map(|(member, it)| Some((member, it.ok()?))).collect();
+        let answered: BTreeSet<MemberId> = welcomes.keys().copied().collect();
+        if answered != said && !answered.is_empty() {
+            note(format_args!("accepted by {}", name_members(&answered)));
+            said = answered;
+        }
+        if let Some((told, by)) = of_a_majority(invitation, line, welcomes) {
+            let is_all = invitation
+                .addresses
+                .keys()
+                .all(|it| by.contains_key(it) || told.change.is_new(*it));
+            if is_all || last_calls >= LAST_CALLS {
+                return Ok((told, by));
+            }
+            last_calls += 1;
+        }
+        std::thread::sleep(ASK_AGAIN);
+    }
+}
+
+/// The members of the invitation and this machine, which does not know its number yet: the others know it by its certificate.
+fn list_to_dial(
+    invitation: &Invitation,
+    line: &MemberLine,
+) -> Result<(Cluster, MemberId), Failure> {
+    let (Invitation { roster, addresses }, address) = (invitation, line.address.to_string());
+    let all = roster.members.iter().zip(addresses.values());
+    let member = |((id, certificate), at): ((&MemberId, &CertificatePin), &String)| Member {
+        id: *id,
+        address: at.clone(),
+        certificate: *certificate,
+    };
+    // A lost machine may have had this address.
+    let mut members: Vec<Member> = all.map(member).filter(|it| it.address != address).collect();
+    let mut ids = (1..).map_while(|id| MemberId::new(id).ok());
+    let me = ids.find(|id| members.iter().all(|it| it.id != *id));
+    let me = me.ok_or_else(|| Failure::usage("a cluster has at most 15 members"))?;
+    members.push(Member { id: me, address, certificate: line.certificate });
+    Ok((Cluster::changed(roster.name, 1, members, Vec::new()).map_err(Failure::usage)?, me))
+}
+
+/// One member that lies must not give this machine a list with machines of his own.
+fn of_a_majority(
+    invitation: &Invitation,
+    line: &MemberLine,
+    welcomes: BTreeMap<MemberId, Welcome>,
+) -> Option<(Told, BTreeMap<MemberId, Welcome>)> {
+    let mut groups: Vec<(Told, BTreeMap<MemberId, Welcome>)> = Vec::new();
+    for (member, welcome) in welcomes {
+        let Some(told) = told(invitation, line, &welcome) else { continue };
+        match groups.iter_mut().find(|(known, _)| *known == told) {
+            Some((_, by)) => drop(by.insert(member, welcome)),
+            None => groups.push((told, BTreeMap::from([(member, welcome)]))),
+        }
+    }
+    groups.into_iter().find(|(_, by)| by.len() > invitation.addresses.len() / 2)
+}
+
+/// Members may know each other by other addresses: those of the invitation count.
+fn told(invitation: &Invitation, line: &MemberLine, welcome: &Welcome) -> Option<Told> {
+    let Welcome { change, list, certificates, .. } = welcome;
+    let me = change.machines.iter().find(|it| it.certificate == line.certificate)?.member;
+    let new = change.machines.iter().map(|it| (it.member, it.address.clone()));
+    let addresses = invitation.addresses.clone().into_iter().chain(new).collect();
+    let list = parse_cluster(list, Path::new("cluster.toml")).ok()?.moved(&addresses).ok()?;
+    Some(Told { me, change: change.clone(), list, certificates: certificates.clone() })
+}
+
+fn alike<T: PartialEq>(mut all: impl Iterator<Item = T>) -> Option<T> {
+    all.next().filter(|first| all.all(|other| other == *first))
+}
+
+/// The validators that all members dial, unless each has its own at that address. Names the others.
+fn common_validators(welcomes: &BTreeMap<MemberId, Welcome>, own: &HostPort) -> Validators {
+    let is_local =
+        |address: &str| match address.rsplit_once(['/', '@']).map(|(_, at)| at.parse::<HostPort>())
+        {
+            Some(Ok(at)) if !address.starts_with("unix:") => {
+                at.loopback().is_some() && own.loopback().is_none()
+            }
+            _ => true,
+        };
+    let all: Validators = welcomes.values().flat_map(|it| it.validators.iter().cloned()).collect();
+    let (common, others): (Validators, Validators) = all.into_iter().partition(|it| {
+        !is_local(&it.1) && welcomes.values().all(|told| told.validators.contains(it))
+    });
+    for (chain, address) in others {
+        let address = shown(&address);
+        note(format_args!(
+            "Not taken over, because it is not the same for all members: the validator {address} of chain {chain}."
+        ));
+    }
+    common
+}
+
+/// Root has made the home of the package's unit, which runs as another user.
+fn give_to_service(home: &Path) -> io::Result<()> {
+    if !rustix::process::geteuid().is_root() || home != Path::new(SERVICE_HOME) {
+        return Ok(());
+    }
+    let ids = |line: &str| match line.split(':').collect::<Vec<_>>().as_slice() {
+        [SERVICE_USER, _, user, group, ..] => user.parse().ok().zip(group.parse().ok()),
+        _ => None,
+    };
+    fs::read_to_string("/etc/passwd")?
+        .lines()
+        .find_map(ids)
+        .map_or(Ok(()), |owner| give(home, owner))
+}
+
+/// What is inside first: the new owner cannot change it meanwhile.
+fn give(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
+    if path.symlink_metadata()?.is_dir() {
+        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), (user, group)))?;
+    }
+    lchown(path, Some(user), Some(group))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::custody::{Machine, Role, Roster};
+
+    #[test]
+    fn a_list_counts_only_if_more_than_half_of_the_members_tell_it() {
+        let member = |it: u8| Member {
+            id: MemberId::new(it.into()).unwrap(),
+            address: format!("10.0.0.{it}:2222"),
+            certificate: CertificatePin([it; 32]),
+        };
+        let three = Cluster::new(1, (1..=3).map(member).collect(), Vec::new()).unwrap();
+        let (members, addresses) = three
+            .members()
+            .values()
+            .map(|it| ((it.id, it.certificate), (it.id, it.address.clone())))
+            .unzip();
+        let invitation =
+            Invitation { roster: Roster { name: three.members_hash(), members }, addresses };
+        let Member { id, address, certificate } = member(4);
+        let line = MemberLine { address: address.parse().unwrap(), certificate };
+        let machines = vec![Machine { member: id, role: Role::Joins, address, certificate }];
+        let change =
+            Change::new(&three, invitation.roster.clone(), machines, BTreeSet::new(), None)
+                .unwrap();
+        // Each tells a list with so many members.
+        let taken = |told: &[u8]| {
+            let welcome = |n: &u8| Welcome {
+                change: change.clone(),
+                list: render_cluster(&three.with_members((1..=*n).map(member).collect()).unwrap()),
+                certificates: String::new(),
+                validators: Validators::new(),
+                identity: None,
+            };
+            let welcomes = (1..).map(|it| member(it).id).zip(told.iter().map(welcome)).collect();
+            of_a_majority(&invitation, &line, welcomes).map(|(told, _)| told.list.members().len())
+        };
+        assert_eq!([taken(&[5]), taken(&[5, 4]), taken(&[5, 4, 4])], [None, None, Some(4)]);
+    }
+}

@@ -130,7 +130,7 @@ fn a_key_whose_shares_were_renewed_does_not_count_its_generations_anew() {
     cluster.wait_all_ready();
     let import = |id: usize| {
         let shard = cluster.directory().join(format!("{id}_shard.json"));
-        secret::write(&shard, &horcrux_shard(&dealt, id));
+        secret::write(&shard, horcrux_shard(&dealt, id));
         let mut import = command();
         import.args([
             "share",

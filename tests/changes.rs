@@ -10,7 +10,7 @@ use std::time::Duration;
 use crate::findings::{edit, found};
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape, command};
-use crate::support::holders::{reload, told, wait_linked};
+use crate::support::holders::{admit, reload, told, wait_linked};
 use crate::support::{disk, ports, wait};
 
 const PATIENCE: Duration = Duration::from_secs(120);
@@ -177,6 +177,21 @@ fn three_of_five_become_two_of_three_without_the_approval_of_who_leaves_first() 
     assert!(!list(&cluster, 1).contains("member 4") && list(&cluster, 3).contains("2-of-3"));
     [4, 5, 1].into_iter().for_each(|id| cluster.kill(id));
     signs(&mut asker, height);
+}
+
+#[test]
+fn a_member_without_a_share_leaves_no_list_before_all_have_approved() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    admit(&mut cluster);
+    for id in [1, 2] {
+        told(cluster.home(id), &["propose", "--remove", "4"], "y");
+    }
+    let waits = || found(&cluster, 1, "change_waits");
+    wait::until(PATIENCE, waits, || waits().contains("member 3 has not approved it"));
+    assert!(list(&cluster, 1).contains("member 4"));
+    told(cluster.home(3), &["approve"], "y");
+    wait_done(&cluster, &[1, 2, 3]);
+    assert!([1, 2, 3].iter().all(|id| !list(&cluster, *id).contains("member 4")));
 }
 
 #[test]

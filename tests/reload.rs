@@ -135,6 +135,8 @@ fn what_cannot_take_effect_changes_nothing() {
     assert!(refused(&cluster, 1).contains("cannot be listened on"));
 
     assert!(!cluster.log(1).contains("\"stopped\""), "{}", cluster.log(1));
+    let renewed = told(cluster.home(2), &["reshare"], "");
+    assert!(!renewed.contains("does not use its share"), "{renewed}");
     signs(&mut asker, 2);
 }
 

@@ -65,6 +65,8 @@ pub(super) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
             Ok(ControlReply::Unfit { why }) if !why.starts_with("malformed request") => {
                 return Err(Failure::usage(format!("{why}\nThe node goes on as it was.")));
             }
+            // Its `/readyz` says so if it has a share that it does not use.
+            Ok(_) if reload == Reload::ForShares => return Ok(false),
             Ok(_) => {
                 return Err(Failure::failed(
                     "the running node is of an earlier release, which cannot reload: restart it",

@@ -73,14 +73,17 @@ impl Reloader {
 
     /// Reads the home again. If a start would take what has changed, this process starts anew as soon as the others can do without it.
     pub(super) async fn request(&self, reload: Reload) -> ControlReply {
-        // No other member makes this one try again and again what does not work.
-        if reload == Reload::ForShares && *self.state.borrow() != State::InForce {
-            return self.outcome();
-        }
-        let state = match self.changes(reload).await {
-            Ok(None) if reload == Reload::ForShares => {
+        if reload == Reload::ForShares {
+            let in_use = Arc::clone(&self.in_use);
+            if !spawn_blocking(move || in_use.has_new_share()).await.unwrap_or(false) {
                 return ControlReply::Changed { changed: false };
             }
+            // No other member makes this one try again and again what does not work.
+            if *self.state.borrow() != State::InForce {
+                return self.outcome();
+            }
+        }
+        let state = match self.changes().await {
             Ok(None) => {
                 info!("reload: nothing has changed");
                 self.state.send_replace(State::InForce);
@@ -124,7 +127,7 @@ impl Reloader {
                 continue;
             }
             // The files may have changed again while it waited.
-            let state = match self.changes(Reload::Asked).await {
+            let state = match self.changes().await {
                 Ok(Some(changes)) => return changes.text,
                 Ok(None) => State::InForce,
                 Err(why) => refused(why),
@@ -133,9 +136,9 @@ impl Reloader {
         }
     }
 
-    async fn changes(&self, reload: Reload) -> Result<Option<Changes>, String> {
+    async fn changes(&self) -> Result<Option<Changes>, String> {
         let (in_use, list) = (Arc::clone(&self.in_use), self.members.as_ref().map(Members::list));
-        let changes = spawn_blocking(move || in_use.changes(reload, list.as_deref()));
+        let changes = spawn_blocking(move || in_use.changes(list.as_deref()));
         changes.await.map_err(|why| why.to_string())?
     }
 }

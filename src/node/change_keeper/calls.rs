@@ -43,7 +43,7 @@ pub(in crate::node) struct Progress {
     pub(super) approved: Option<Change>,
     /// It accepts the machines of the change that was asked for.
     pub(super) accepts: bool,
-    /// Nothing of that change is left to do there but to drop the members that leave.
+    /// Nothing of that change is left to do there, or only to drop the members that leave, which it has approved.
     pub(super) is_done: bool,
 }
 
@@ -89,7 +89,9 @@ impl ChangeKeeper {
                 return Ok(false);
             }
         }
-        Ok(change.has_its_holders(&list) && !self.is_leading.load(Ordering::SeqCst))
+        let has_dropped = change.leaving.iter().all(|member| !list.members().contains_key(member));
+        let will_drop = has_dropped || self.change().as_ref() == Some(change);
+        Ok(will_drop && change.has_its_holders(&list) && !self.is_leading.load(Ordering::SeqCst))
     }
 
     /// Until now those that leave have passed the votes of their validators on. They could not any more.

@@ -106,9 +106,7 @@ impl ChangeKeeper {
             change.leaving.iter().filter(|member| !all.contains_key(member)).copied().collect();
         let (new, present): (BTreeSet<_>, BTreeSet<_>) =
             change.approvers(&list, &away).into_iter().partition(|member| change.is_new(*member));
-        // What is left once all keys have their holders needs nobody's approval.
-        let needs_approvals = !(change.has_its_machines(&roster) && change.has_its_holders(&list));
-        if let Some(status) = missing(change, &present, &all, needs_approvals) {
+        if let Some(status) = missing(change, &present, &all) {
             return Ok(Next::Wait(status));
         }
         self.accept_machines(change).await?;
@@ -118,7 +116,7 @@ impl ChangeKeeper {
         for chain in change.thresholds.keys() {
             self.parts.shares.agree(chain, &change.wish(chain)).await.map_err(text)?;
         }
-        if let Some(status) = missing(change, &new, &all, needs_approvals) {
+        if let Some(status) = missing(change, &new, &all) {
             return Ok(Next::Wait(status));
         }
         let have_accepted =
@@ -273,14 +271,13 @@ fn missing(
     change: &Change,
     members: &BTreeSet<MemberId>,
     all: &BTreeMap<MemberId, Progress>,
-    needs_approvals: bool,
 ) -> Option<ChangeStatus> {
     let (up, down): (Vec<MemberId>, Vec<MemberId>) =
         members.iter().partition(|member| all.contains_key(member));
-    let has_approved =
-        |member: &MemberId| all.get(member).is_some_and(|it| it.approved.as_ref() == Some(change));
-    let unapproved: Vec<MemberId> =
-        up.into_iter().filter(|member| needs_approvals && !has_approved(member)).collect();
+    let has_approved = |member: &MemberId| {
+        all.get(member).is_some_and(|it| it.is_done || it.approved.as_ref() == Some(change))
+    };
+    let unapproved: Vec<MemberId> = up.into_iter().filter(|member| !has_approved(member)).collect();
     if !unapproved.is_empty() {
         let text = format!("{} not approved it", members_and_verb(&unapproved, "has", "have"));
         return Some(waits(

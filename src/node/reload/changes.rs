@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
-use super::Reload;
 use super::origin::{Origin, SettingsText, check_program};
 use crate::backend::{Backends, Source};
 use crate::config::{KeySource, KeysSecret, Overrides, Settings};
@@ -57,19 +56,22 @@ impl InUse {
         }
     }
 
+    /// Whether `cosigner.toml` has a chain with shares that this process does not serve. The node writes it there with its first share.
+    pub(super) fn has_new_share(&self) -> bool {
+        let present = self.home.settings_in(&self.text, &Overrides::default());
+        let (Ok(present), Ok(next)) = (present, self.home.settings(&Overrides::default())) else {
+            return false;
+        };
+        let mut split = next.chains.iter().filter(|chain| chain.key == KeySource::Threshold);
+        split.any(|chain| present.chains.iter().all(|served| served.id != chain.id))
+    }
+
     /// Reads the home. `list` is the member list in use. The error is what `config check` says, or names what cannot change.
-    pub(super) fn changes(
-        &self,
-        reload: Reload,
-        list: Option<&Cluster>,
-    ) -> Result<Option<Changes>, String> {
+    pub(super) fn changes(&self, list: Option<&Cluster>) -> Result<Option<Changes>, String> {
         let home = &self.home;
         let present = home.settings_in(&self.text, &self.overrides).map_err(text)?;
         let next_text = home.settings_text().map_err(text)?;
         let next = home.settings_in(&next_text, &self.overrides).map_err(text)?;
-        if reload == Reload::ForShares && !has_new_share(&present, &next) {
-            return Ok(None);
-        }
         check_same_member(&present, &next)?;
         let next_list = check_beside(home, &next).map_err(text)?;
 
@@ -88,11 +90,6 @@ impl InUse {
         check_ports(&present, &next)?;
         Ok(Some(Changes { text: next_text, names }))
     }
-}
-
-fn has_new_share(present: &Settings, next: &Settings) -> bool {
-    let mut split = next.chains.iter().filter(|chain| chain.key == KeySource::Threshold);
-    split.any(|chain| present.chains.iter().all(|served| served.id != chain.id))
 }
 
 /// The tables in which two texts differ, as they are headed there. Comments and layout do not count.

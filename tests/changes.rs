@@ -214,6 +214,24 @@ fn a_machine_takes_the_place_of_a_lost_one_in_five_commands() {
 }
 
 #[test]
+fn a_withdrawal_keeps_a_machine_out_that_has_not_started_yet() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    cluster.kill(3);
+    fs::remove_dir_all(cluster.home(3)).unwrap();
+    let mut new = Joining::begin(&cluster, cluster.home(3));
+    told(cluster.home(1), &["propose", "--replace", &format!("3={}", new.line)], &new.number);
+    told(cluster.home(2), &["approve"], &new.number);
+    wait::some(PATIENCE, || cluster.log(1), || new.process.try_wait().unwrap());
+    let is_accepted = || {
+        told(cluster.home(2), &["certificate", "show"], "")
+            .contains(new.line.split(' ').nth(1).unwrap())
+    };
+    assert!(is_accepted());
+    told(cluster.home(2), &["approve", "--withdraw"], "");
+    assert!(!is_accepted());
+}
+
+#[test]
 fn a_member_gets_a_new_certificate_in_three_commands() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     let shown = |cluster: &Cluster| told(cluster.home(1), &["certificate", "show"], "");

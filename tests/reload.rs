@@ -228,6 +228,16 @@ fn a_share_that_arrives_is_used_at_once() {
     for id in cluster.ids() {
         assert_eq!(cluster.status(id)["chains"].as_array().unwrap().len(), 2, "member {id}");
     }
+
+    // Nobody waits for a chain that he takes out.
+    for id in cluster.ids() {
+        edit(&cluster, id, |text| {
+            let mut all: toml::Table = text.parse().unwrap();
+            all["chain"].as_array_mut().unwrap().retain(|it| it["id"].as_str() != Some("second-1"));
+            all.to_string()
+        });
+        assert!(reload(&cluster, id).contains("in force"));
+    }
     signs(&mut asker, 3);
     cluster.assert_running();
 }

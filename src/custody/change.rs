@@ -68,6 +68,14 @@ pub enum ChangeError {
     Twice(MemberId),
     #[error("a member's next certificate is a change of its own")]
     NotAlone,
+    #[error(
+        "a machine takes the place of another only while all others are up: replace all that are lost, or remove them all first"
+    )]
+    ReplacesAndLeaves,
+    #[error(
+        "no member with a share would stay: let the new ones join first, and the others leave in a second change"
+    )]
+    NobodyStays,
     #[error(transparent)]
     Address(#[from] ValueError),
     #[error(transparent)]
@@ -117,6 +125,7 @@ impl Change {
             return Err(ChangeError::OtherList);
         }
         self.check_members()?;
+        self.leader(list).ok_or(ChangeError::NobodyStays)?;
         let grown = self.grown(list)?;
         for (chain, present) in split_keys(list) {
             let wanted = present.wanted(&grown, &self.wish(chain))?;
@@ -154,6 +163,9 @@ impl Change {
             |it: &&MemberId| !self.before.members.contains_key(it) && !self.joining().contains(it);
         if let Some(unknown) = named.iter().find(is_unknown) {
             return Err(ChangeError::NoSuchMember(*unknown));
+        }
+        if !self.leaving.is_empty() && self.machines.iter().any(|it| it.role == Role::Replaces) {
+            return Err(ChangeError::ReplacesAndLeaves);
         }
         if self.is_renewal() && named.len() > 1 { Err(ChangeError::NotAlone) } else { Ok(()) }
     }
@@ -311,6 +323,11 @@ mod tests {
         assert_eq!(refused(vec![machine(3, Role::Replaces)], &[3]), "it names member 3 twice");
         assert!(refused(vec![machine(2, Role::Renews)], &[3]).contains("a change of its own"));
         assert!(change((2, 3), Vec::new(), &[2, 3]).is_err());
+        assert!(
+            refused(vec![machine(2, Role::Replaces)], &[3]).contains("replace all that are lost")
+        );
+        let all_new = [4, 5, 6].map(|it| machine(it, Role::Joins)).to_vec();
+        assert!(refused(all_new, &[1, 2, 3]).contains("no member with a share would stay"));
         let unreadable = Machine { address: "\u{1b}[2J".to_owned(), ..machine(4, Role::Joins) };
         assert!(matches!(change((2, 3), vec![unreadable], &[]), Err(ChangeError::Address(_))));
     }

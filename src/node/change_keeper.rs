@@ -23,11 +23,12 @@ use tracing::{info, warn};
 
 use super::certificate_keeper::CertificateKeeper;
 use super::control_socket::ControlReply;
+use super::control_socket::line::CertificateChange;
 use super::member_keeper::MemberKeeper;
 use super::reload::Reloader;
 use super::share_calls::OtherMembers;
 use super::share_maker::ShareMaker;
-use crate::custody::{Change, Role, Roster};
+use crate::custody::{Change, Machine, Role, Roster};
 use crate::home::{
     Approval, Home, MemberChange, NewMember, Validators, read_approval, without_ended_whole_keys,
     write_approval,
@@ -161,11 +162,7 @@ impl ChangeKeeper {
         let reply = match request {
             ChangeRequest::Show => self.show().await,
             ChangeRequest::Approve(change) => self.approve(change).await,
-            ChangeRequest::Withdraw => {
-                let _acting = self.acting.lock().await;
-                let changed = self.change().is_some();
-                self.store(None).await.map(|()| ControlReply::Changed { changed })
-            }
+            ChangeRequest::Withdraw => self.withdraw().await,
             ChangeRequest::Address(address) => return self.tell_address(address).await,
         };
         reply.unwrap_or_else(|why| ControlReply::Unfit { why })
@@ -223,6 +220,21 @@ impl ChangeKeeper {
         let new = Approval { change, is_before_first_start: false, validators: Validators::new() };
         self.store(before.or(Some(new))).await?;
         Ok(ControlReply::Changed { changed })
+    }
+
+    async fn withdraw(&self) -> Result<ControlReply, String> {
+        let _acting = self.acting.lock().await;
+        let Some(change) = self.change() else {
+            return Ok(ControlReply::Changed { changed: false });
+        };
+        // A machine that is accepted in the place of a member would get a share with the next renewal.
+        let known = self.certificates();
+        let is_unused =
+            |it: &&Machine| known.of(it.member).is_some_and(|of| of.next == Some(it.certificate));
+        for &Machine { member, .. } in change.machines.iter().filter(is_unused) {
+            done(self.parts.certificates.change(&CertificateChange::Cancel { member }).await)?;
+        }
+        self.store(None).await.map(|()| ControlReply::Changed { changed: true })
     }
 
     /// Call it with `acting` held.

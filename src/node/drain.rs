@@ -28,8 +28,8 @@ pub(super) fn obstacle(
 
 /// The same for a node that is back in a moment. It need not wait where that would not help: if all members have to sign, if it cannot
 /// sign itself, or if too few can even with it.
-pub(super) fn passing_obstacle(
-    chains: &BTreeMap<ChainId, KeyFacts>,
+pub(super) fn passing_obstacle<'c>(
+    chains: impl Iterator<Item = (&'c ChainId, &'c KeyFacts)>,
     snapshot: &Snapshot,
 ) -> Option<String> {
     let is_needed = |(chain, key): &(&ChainId, &KeyFacts)| {
@@ -38,7 +38,7 @@ pub(super) fn passing_obstacle(
         let with_this_one = able(chain, snapshot).len().saturating_add(1);
         threshold.t() < threshold.n() && !is_unable && with_this_one >= usize::from(threshold.t())
     };
-    let needed = chains.iter().filter(|_| snapshot.recovery.is_none());
+    let needed = chains.filter(|_| snapshot.recovery.is_none());
     needed.filter(is_needed).find_map(|(chain, key)| obstacle_of(chain, key, snapshot))
 }
 
@@ -186,7 +186,7 @@ mod tests {
         let waits = |t, others: &[(bool, bool)]| {
             let mut chains = chains(false);
             chains.values_mut().for_each(|it| it.first_threshold = Threshold::new(t, 3).unwrap());
-            passing_obstacle(&chains, &snapshot(false, others)).is_some()
+            passing_obstacle(chains.iter(), &snapshot(false, others)).is_some()
         };
         assert!(!waits(2, &[(true, true); 2]));
         assert!(waits(2, &[(true, true)]));

@@ -11,6 +11,7 @@ mod changes;
 mod members;
 mod origin;
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::time::Duration;
@@ -21,6 +22,7 @@ use tracing::{info, warn};
 
 use super::control_socket::ControlReply;
 use super::status_source::StatusSource;
+use crate::types::ChainId;
 use changes::{Changes, InUse};
 pub(super) use members::{Members, ReloadCall};
 pub use origin::Origin;
@@ -48,7 +50,8 @@ enum State {
     Refused(String),
     /// This process will start anew. The text says what has changed, or what it waits for.
     Due {
-        is_forced: bool,
+        /// The chains for which the others must be able to sign meanwhile.
+        chains: BTreeSet<ChainId>,
         what: String,
     },
 }
@@ -91,10 +94,10 @@ impl Reloader {
             }
             Ok(Some(changes)) => {
                 info!(changed = %changes.names(), "reload: this node will start anew");
-                State::Due {
-                    is_forced: reload == Reload::Forced,
-                    what: format!("changed: {}", changes.names()),
-                }
+                let what = format!("changed: {}", changes.names());
+                let chains =
+                    if reload == Reload::Forced { BTreeSet::new() } else { changes.chains };
+                State::Due { chains, what }
             }
             Err(why) => refused(why),
         };
@@ -119,9 +122,14 @@ impl Reloader {
                 self.give_up_turn();
             }
             let due = states.wait_for(|state| matches!(state, State::Due { .. })).await;
-            let is_forced = matches!(due.as_deref(), Ok(State::Due { is_forced: true, .. }));
+            let chains = match due.as_deref() {
+                Ok(State::Due { chains, .. }) => chains.clone(),
+                _ => BTreeSet::new(),
+            };
             drop(due);
-            if !is_forced && let Some(why) = self.hindrance(node).await {
+            if !chains.is_empty()
+                && let Some(why) = self.hindrance(node, &chains).await
+            {
                 self.state.send_if_modified(|state| state.waits_for(format!("waits: {why}")));
                 tokio::time::sleep(LOOK_AGAIN).await;
                 continue;

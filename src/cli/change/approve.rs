@@ -50,7 +50,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     if args.withdraw {
         return print(match ask(home, ChangeRequest::Withdraw)? {
             ControlReply::Changed { changed: true } => {
-                "withdrawn. What was carried out already stays: `cosigner member list` shows it\n"
+                "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it\n"
             }
             _ => "nothing was approved here\n",
         });

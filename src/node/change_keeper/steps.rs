@@ -274,9 +274,8 @@ fn missing(
 ) -> Option<ChangeStatus> {
     let (up, down): (Vec<MemberId>, Vec<MemberId>) =
         members.iter().partition(|member| all.contains_key(member));
-    let has_approved = |member: &MemberId| {
-        all.get(member).is_some_and(|it| it.is_done || it.approved.as_ref() == Some(change))
-    };
+    let has_approved =
+        |member: &MemberId| all.get(member).is_some_and(|it| it.approved.as_ref() == Some(change));
     let unapproved: Vec<MemberId> = up.into_iter().filter(|member| !has_approved(member)).collect();
     if !unapproved.is_empty() {
         let text = format!("{} not approved it", members_and_verb(&unapproved, "has", "have"));

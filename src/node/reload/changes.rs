@@ -10,7 +10,7 @@ use crate::config::{KeySource, KeysSecret, Overrides, Settings};
 use crate::home::{Home, check_beside, read_keys_secret};
 use crate::node::listen;
 use crate::service::Identity;
-use crate::types::Cluster;
+use crate::types::{ChainId, Cluster};
 
 /// What this process has started with.
 pub(super) struct InUse {
@@ -23,6 +23,8 @@ pub(super) struct InUse {
 /// What has changed, where a start would take it.
 pub(super) struct Changes {
     pub(super) text: SettingsText,
+    /// The chains that are served afterwards.
+    pub(super) chains: BTreeSet<ChainId>,
     names: Vec<String>,
 }
 
@@ -88,7 +90,8 @@ impl InUse {
         check_program()?;
         check_secrets(&next)?;
         check_ports(&present, &next)?;
-        Ok(Some(Changes { text: next_text, names }))
+        let chains = next.chains.into_iter().map(|chain| chain.id).collect();
+        Ok(Some(Changes { text: next_text, chains, names }))
     }
 }
 

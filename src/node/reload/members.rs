@@ -1,6 +1,7 @@
 //! What members ask each other about starting anew. All of it is for liveness: a member that lies can delay another one's reload, and
 //! make it use a share that it has anyway.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -14,7 +15,7 @@ use crate::node::control_socket::ControlReply;
 use crate::node::drain::passing_obstacle;
 use crate::node::share_calls::OtherMembers;
 use crate::node::status_source::StatusSource;
-use crate::types::{Cluster, MemberId};
+use crate::types::{ChainId, Cluster, MemberId};
 
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(1);
@@ -118,7 +119,11 @@ impl Reloader {
     ///
     /// It says that it wants the turn before it asks the others. So of two that ask at once, at least one hears of the other, and the
     /// one with the higher number gives way.
-    pub(super) async fn hindrance(&self, node: &StatusSource) -> Option<String> {
+    pub(super) async fn hindrance(
+        &self,
+        node: &StatusSource,
+        chains: &BTreeSet<ChainId>,
+    ) -> Option<String> {
         let members = self.members.as_ref()?;
         self.wants_turn.store(true, Ordering::SeqCst);
         if let Some(other) = members.first_in_turn().await {
@@ -128,7 +133,8 @@ impl Reloader {
             return Some(format!("member {other} starts anew first"));
         }
         // Only now: a member that had the turn may just have gone.
-        let obstacle = passing_obstacle(&node.chains, &node.snapshot_with_findings().await?)?;
+        let kept = node.chains.iter().filter(|(chain, _)| chains.contains(*chain));
+        let obstacle = passing_obstacle(kept, &node.snapshot_with_findings().await?)?;
         self.give_up_turn();
         Some(obstacle)
     }

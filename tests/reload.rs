@@ -1,6 +1,7 @@
 //! `cosigner reload`: all that has changed takes effect, or nothing does; the process keeps its id, and no vote is lost.
 
 use std::fs;
+use std::io::{BufRead as _, BufReader};
 use std::net::TcpListener;
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::findings::edit;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape, command};
-use crate::support::holders::{admit, all_reshare, reload, told};
+use crate::support::holders::{admit, all_reshare, reload, reshare, told, waits};
 use crate::support::{key, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -210,6 +211,25 @@ fn a_node_that_is_stopped_while_it_reloads_stays_stopped() {
     wait_logged(&cluster, leader, "this node will start anew");
     signal(&cluster, leader, Signal::TERM);
     cluster.wait_ended(leader);
+}
+
+#[test]
+fn a_first_share_is_used_also_where_it_comes_into_force_after_a_restart() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    let (new, address) = admit(&mut cluster);
+    let add = ["--add", address.as_str()];
+    [new, 1, 2].into_iter().for_each(|id| drop(waits(&cluster, id, &add)));
+    let mut last = begin(&cluster, 3, &["reshare", "--add", &address]);
+    for line in BufReader::new(last.stderr.take().unwrap()).lines().map_while(Result::ok) {
+        if line.contains("checked and stored") {
+            cluster.kill(new);
+        }
+    }
+    last.wait().unwrap();
+    cluster.start(new);
+    let finish = || reshare(&cluster, 3, &[]);
+    wait::until(PATIENCE, || format!("{:?}", finish()), || finish().is_ok());
+    assert_eq!(cluster.status(new)["chains"].as_array().unwrap().len(), 1, "{}", cluster.log(new));
 }
 
 #[test]

@@ -157,11 +157,14 @@ impl Found {
         let has_key = |file: &&UnconfiguredChain| {
             let Some(membership) = membership else { return true };
             let listed = membership.cluster.keys().get(&file.chain);
-            let is_split = listed.is_some_and(|listed| {
-                listed.threshold.is_some() && listed.public_key.id() == file.key
-            });
-            let shares = membership.shares.unserved.get(&file.chain);
-            !is_split || shares.is_some_and(|shares| !shares.held.is_empty())
+            let split =
+                listed.filter(|it| it.threshold.is_some() && it.public_key.id() == file.key);
+            let Some(split) = split else { return true };
+            // Its first share may be stored, and not in force yet.
+            let is_holder = split.verifying_shares.contains_key(&membership.me);
+            let shares = membership.shares.unserved.get(&file.chain).into_iter();
+            let mut held = shares.flat_map(|shares| shares.held.keys());
+            held.any(|held| is_holder || held.number <= split.generation)
         };
         let files = self.unconfigured_chains.iter().filter(has_key);
         files.map(|file| (file.chain.clone(), file.key)).collect()

@@ -111,6 +111,10 @@ fn whoever_has_no_share_exports_no_state() {
     for says in ["has no share of the key", "export from members 1, 2 and 3"] {
         assert!(said.contains(says), "{said}");
     }
+    // Whoever has one cannot know whether that member has got one since.
+    cluster.terminate(1);
+    let said = done(&cluster, 1, &["export"]);
+    assert!(said.contains("export from every member of the list"), "{said}");
 }
 
 /// Member 3 was away when 4 took its place, and comes back; 4 was not started again; the disk of 1 goes back to before that.

@@ -1,5 +1,6 @@
 //! `state export`.
 
+use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -12,7 +13,7 @@ use crate::keystore::StoredKeys;
 use crate::node::{MemberDisk, check_lone_disk, has_started_alone, keep_proof, member_disk};
 use crate::privval::sign_bytes;
 use crate::raft::{Settled, settled_in};
-use crate::types::{ChainId, ClusterKey, Hrs, PublicKey, Threshold, name_members};
+use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
 use crate::watermark::{Elsewhere, Mark, Record, WatermarkFile, peek, to_cometbft_state};
 
 /// Write the watermark as CometBFT's `priv_validator_state.json`
@@ -216,12 +217,25 @@ fn unwritten(path: &Path, why: &io::Error) -> Failure {
     Failure::failed(format!("--out {path}: cannot be written: {why}"))
 }
 
-/// How many of how many cosigners sign for a chain.
-fn members(home: &Home, chain: &ChainId) -> Result<Option<Threshold>, Failure> {
+/// The cosigners that sign for a chain, as far as this one knows.
+struct Signers {
+    threshold: Threshold,
+    members: BTreeSet<MemberId>,
+    /// The list has other members, too: they may have got shares while this one was away.
+    may_have_changed: bool,
+}
+
+fn members(home: &Home, chain: &ChainId) -> Result<Option<Signers>, Failure> {
     let cluster = home.cluster()?;
-    let listed = cluster.keys().get(chain).and_then(|key| key.threshold);
-    let majority = || Threshold::majority(u16::try_from(cluster.members().len()).ok()?).ok();
-    Ok(listed.or_else(majority))
+    let all: BTreeSet<MemberId> = cluster.members().keys().copied().collect();
+    let split = cluster
+        .keys()
+        .get(chain)
+        .and_then(|key| Some((key.threshold?, key.verifying_shares.keys().copied().collect())));
+    let whole = || Some((Threshold::majority(u16::try_from(all.len()).ok()?).ok()?, all.clone()));
+    let signers =
+        |(threshold, members)| Signers { may_have_changed: members != all, threshold, members };
+    Ok(split.or_else(whole).map(signers))
 }
 
 /// The warning that belongs to an export of this record, if another signer may have had the chain.
@@ -241,7 +255,7 @@ fn notes(
     record: &Record,
     hrs: Option<Hrs>,
     is_signed: bool,
-    cluster: Option<Threshold>,
+    cluster: Option<Signers>,
 ) -> String {
     let mut text = format!("chain {chain}: {}\n", words(hrs));
     text.push_str(signed_elsewhere(record));
@@ -261,17 +275,23 @@ fn notes(
              again (\"no SignBytes found\"), and goes on from the next one.\n"
         }
     });
-    if let Some(threshold) = cluster {
+    if let Some(Signers { threshold, members, may_have_changed }) = cluster {
         let (t, n) = (threshold.t(), threshold.n());
         // Where one may lie, others must say, too, that the chain was handed over.
         let enough = match threshold.limit_tellers() > 1 {
             true => n.into(),
             false => Threshold::in_every_set(n.into()),
         };
+        let from = match may_have_changed {
+            true => "from every member of the list, since its holders may have changed".to_owned(),
+            false => {
+                format!("from all of them, from at least {enough} of {}", name_members(&members))
+            }
+        };
         text.push_str(&format!(
-            "{t} of {n} cosigners sign without the others, so this one may not know the last signature: export from all \
-             of them, from at least {enough}, and take the file with the highest height, round and step. Those from which you do not \
-             export must never start again.\n"
+            "{t} of {n} cosigners sign without the others, so this one may not know the last signature: export {from}, and take the \
+             file with the highest height, round and step. If two exports name other members, export from all that either names. Those \
+             from which you do not export must never start again.\n"
         ));
     }
     text.push_str(

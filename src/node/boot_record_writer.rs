@@ -103,6 +103,16 @@ impl BootRecordWriter {
         Ok(())
     }
 
+    /// Notes how often the files of chains that are not served were written while shares were made. After many such writes, the next start
+    /// would take them for those of another member.
+    pub(super) fn note_idle(&mut self) -> Result<(), KeepError> {
+        let disk = Files::read(&self.watermarks)?.sequences(0);
+        for slot in &mut self.idle {
+            disk.get(slot.name()).map_or(Ok(()), |seq| slot.note(*seq))?;
+        }
+        Ok(())
+    }
+
     /// Makes boot records anew that were removed, until another process has taken their place.
     pub(super) async fn keep_in_place(self) {
         loop {

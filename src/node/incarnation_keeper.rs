@@ -155,6 +155,7 @@ impl Keeping {
     /// One more write of these records, on disk and in the boot record (I8): neither of them knows shares and member lists.
     fn count(&mut self) -> Result<(), KeepError> {
         self.incarnation_store.record(&[])?;
+        self.boot_record.note_idle()?;
         Ok(self.boot_record.note(self.incarnation_store.seq())?)
     }
 

@@ -99,7 +99,7 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
     give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
     print(&format!(
         "This is member {} now. Start it, and it gets its shares: systemctl enable --now cosigner\n\
-         When `cosigner status` names no change any more, back up keys/ of all members.\n",
+         When `cosigner status` names no change any more, back up keys/, cluster.toml and certificates.toml of all members.\n",
         told.me
     ))
 }

@@ -14,6 +14,9 @@ use crate::home::MemberChange;
 use crate::node::control_socket::ControlReply;
 use crate::types::{HostPort, MemberId, name_members};
 
+/// What an earlier release says of these calls.
+const UNKNOWN: &str = "does not know this";
+
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(3);
 
@@ -43,6 +46,8 @@ pub(in crate::node) struct Progress {
     pub(super) approved: Option<Change>,
     /// It accepts the machines of the change that was asked for.
     pub(super) accepts: bool,
+    /// Its disk is proven to be current (I8).
+    pub(super) is_proven: bool,
     /// Nothing of that change is left to do there, or only to drop the members that leave, which it has approved.
     pub(super) is_done: bool,
 }
@@ -65,7 +70,10 @@ impl ChangeKeeper {
     }
 
     pub(super) async fn progress(&self, change: Option<&Change>) -> Progress {
-        let mut progress = Progress { approved: self.change(), accepts: false, is_done: false };
+        let is_proven =
+            self.parts.shares.vault().status().await.is_ok_and(|it| it.snapshot.recovery.is_none());
+        let mut progress =
+            Progress { approved: self.change(), is_proven, accepts: false, is_done: false };
         if let Some(change) = change {
             let known = self.certificates();
             progress.accepts =
@@ -137,7 +145,8 @@ impl ChangeKeeper {
     /// Refuses a change that a member could never approve, before anything is stored.
     pub(super) async fn check_releases(&self, change: &Change) -> Result<(), String> {
         let is_earlier = |(member, reply): (MemberId, Result<ChangeReply, String>)| {
-            let is_unknown = matches!(reply, Ok(ChangeReply::Refused(why)) if why.contains("does not know this step"));
+            let is_unknown =
+                matches!(reply, Ok(ChangeReply::Refused(why)) | Err(why) if why.contains(UNKNOWN));
             (is_unknown && !change.is_new(member)).then_some(member)
         };
         let earlier: Vec<MemberId> = self
@@ -163,6 +172,9 @@ impl ChangeKeeper {
         let not_stored = |(member, reply)| match reply {
             Ok(ChangeReply::Done) => None,
             Ok(ChangeReply::NotStored(why)) => Some(format!("member {member}: {why}")),
+            Ok(ChangeReply::Refused(why)) if !why.contains(UNKNOWN) => {
+                Some(format!("member {member} refuses: {why}"))
+            }
             Ok(_) => Some(format!(
                 "member {member} is of an earlier release: set `addresses` of [node] there"
             )),

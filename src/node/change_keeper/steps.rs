@@ -119,6 +119,13 @@ impl ChangeKeeper {
         if let Some(status) = missing(change, &new, &all) {
             return Ok(Next::Wait(status));
         }
+        // Once holders change, its first state recovery would wait for those that are gone.
+        if let Some(member) =
+            new.iter().find(|member| all.get(member).is_some_and(|it| !it.is_proven))
+        {
+            let text = format!("member {member} still asks the others what was signed");
+            return Ok(Next::Wait(waits(text, "`cosigner status` there says whom it waits for")));
+        }
         let have_accepted =
             present.iter().all(|member| all.get(member).is_some_and(|it| it.accepts));
         Ok(self.make_shares(change, &list, have_accepted && change.has_its_machines(&roster)))

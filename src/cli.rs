@@ -6,6 +6,7 @@
 
 mod add_chain;
 mod address;
+mod begin;
 mod certificate;
 mod change;
 mod check;
@@ -91,6 +92,7 @@ enum Command {
     Join(change::join::Args),
     Propose(change::propose::Args),
     Approve(change::approve::Args),
+    Begin(begin::Args),
     Reshare(reshare::Args),
     Localnet(localnet::Args),
     #[command(subcommand)]
@@ -203,6 +205,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Join(args) => change::join::run(&home()?, &args),
         Command::Propose(args) => change::propose::run(&home()?, &args),
         Command::Approve(args) => change::approve::run(&home()?, &args),
+        Command::Begin(args) => begin::run(&home()?, &args),
         Command::Start(args) => start::run(&home()?, &args),
         Command::Status(args) => status::run(&home()?, &args),
         Command::Doctor(args) => doctor::run(&home()?, &args),

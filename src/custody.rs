@@ -21,6 +21,7 @@ mod ceremony;
 mod change;
 mod error;
 mod holders;
+mod last_signed;
 mod member;
 mod secret;
 
@@ -29,6 +30,7 @@ pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;
 pub use holders::Wish;
+pub use last_signed::LastSigned;
 pub use member::{Local, Member, Peers, Vault};
 pub use secret::Bytes;
 pub use secret::{Secret, SecretJson};

@@ -10,6 +10,7 @@
 //! computations. Nothing here decides what is signed.
 
 mod background;
+mod begin_keeper;
 mod block_check;
 mod boot_record_writer;
 mod certificate_keeper;
@@ -51,6 +52,7 @@ mod unserved_key;
 mod watermark_files;
 mod writers;
 
+pub use begin_keeper::{BeginRequest, Beginning};
 pub use change_keeper::{
     ChangeRequest, Welcome, ask_for_welcomes, check_change, list_for, roster_of,
 };

@@ -6,9 +6,8 @@ pub(super) mod join;
 pub(super) mod propose;
 
 use super::Failure;
-use super::running::no_reply;
 use crate::home::{Home, KnownMembers, known_members};
-use crate::node::{ChangeRequest, ControlReply, ControlRequest, ask_node};
+use crate::node::{ChangeRequest, ControlReply, ControlRequest};
 
 fn members(home: &Home) -> Result<KnownMembers, Failure> {
     known_members(home)?
@@ -17,15 +16,5 @@ fn members(home: &Home) -> Result<KnownMembers, Failure> {
 
 /// Asks the running node.
 pub(super) fn ask(home: &Home, request: ChangeRequest) -> Result<ControlReply, Failure> {
-    let reply = ask_node(home, &ControlRequest::Change(request));
-    match reply.map_err(|why| no_reply(home, &why, "Its log shows what it does"))? {
-        ControlReply::Unfit { why } if why.starts_with("malformed request") => {
-            Err(Failure::failed(
-                "the running node is of an earlier release, which does not know this: restart it",
-            ))
-        }
-        ControlReply::Unfit { why } => Err(Failure::usage(why)),
-        ControlReply::Failed { why } => Err(Failure::failed(why)),
-        reply => Ok(reply),
-    }
+    super::running::ask(home, &ControlRequest::Change(request))
 }

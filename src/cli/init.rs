@@ -11,7 +11,9 @@ use std::path::{Path, PathBuf};
 
 use super::Failure;
 use super::address::host_port;
-use super::provision::{ChainArgs, NewCluster, check_alone, check_out, cosigners, write_alone};
+use super::provision::{
+    ChainArgs, NewCluster, begin_step, check_alone, check_out, cosigners, stop_step, write_alone,
+};
 use crate::cli::add_chain::{TakenHome, add_to_all};
 use crate::cli::provision::{
     are_here, key_heading, member_lines, next_steps, on_each_machine, start_lines, write_members,
@@ -59,11 +61,9 @@ Examples:
   cosigner init --members-only \\
       --cosigner 10.0.0.11:2222 --cosigner 10.0.0.12:2222 --cosigner 10.0.0.13:2222
 
-Never give --never-signed for a key that another signer has used (tmkms, Horcrux, another cosigner). Stop
-that signer for good first. Then give --state-height with a height that the chain has not reached. Or, to take
-over exactly what was signed, give one less than the height in its state file, and run `cosigner state import`
-before the first start. An import that is lower than --state-height is refused. Step by step for each
-program: docs/migrate.md
+Never give --never-signed for a key that another signer has used (tmkms, Horcrux, another cosigner). Give
+--state-later, and its state to `cosigner begin` when it has stopped for good. Step by step for each program:
+docs/migrate.md
 
 With --cosigner the homes are under --out, and --home is not used.
 
@@ -193,10 +193,11 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
     let whole = || Ok((key.listed(), BTreeMap::new()));
     let home_lines = add_to_all(&homes, &key, None, &warnings, whole)?;
     let steps = next_steps(&[
-        "Stop whatever has signed with this key until now, for good.".to_owned(),
+        stop_step(&key, "Stop whatever has signed with this key until now, for good.".to_owned()),
         "See that every node reaches the key: a key file with a relative path belongs into each home."
             .to_owned(),
         on_each_machine("--home HOME"),
+        begin_step(&key).to_owned(),
     ]);
     let heading = key_heading(&key, true);
     Ok(format!("{heading}{home_lines}{steps}The other chains of these homes are as before.\n"))

@@ -107,6 +107,7 @@ fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
         ControlReply::Changed { .. }
         | ControlReply::Step { .. }
         | ControlReply::Proposed { .. }
+        | ControlReply::Beginning(_)
         | ControlReply::Shares(_)
         | ControlReply::Finished => Err(Failure::failed("the node gives another answer")),
         ControlReply::Draining { .. } | ControlReply::Drained => {

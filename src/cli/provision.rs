@@ -13,8 +13,8 @@ pub(super) use flags::{ChainArgs, NewKey};
 pub(super) use members::{Cosigner, check_absent, check_out, cosigners, home_of};
 pub(super) use out::{Out, write_file};
 pub(super) use report::{
-    are_here, cluster_heading, is_trial, key_heading, listen_step, member_lines, peer_line,
-    start_lines, trial_steps,
+    are_here, begin_step, cluster_heading, is_trial, key_heading, listen_step, member_lines,
+    peer_line, start_lines, stop_step, trial_steps,
 };
 pub(super) use write::{
     NewCluster, check_alone, write_alone, write_empty_state, write_joining, write_members,

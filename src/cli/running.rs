@@ -25,6 +25,22 @@ pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {
     })
 }
 
+/// Asks the running node.
+pub(super) fn ask(home: &Home, request: &ControlRequest) -> Result<ControlReply, Failure> {
+    match ask_node(home, request)
+        .map_err(|why| no_reply(home, &why, "Its log shows what it does"))?
+    {
+        ControlReply::Unfit { why } if why.starts_with("malformed request") => {
+            Err(Failure::failed(
+                "the running node is of an earlier release, which does not know this: restart it",
+            ))
+        }
+        ControlReply::Unfit { why } => Err(Failure::usage(why)),
+        ControlReply::Failed { why } => Err(Failure::failed(why)),
+        reply => Ok(reply),
+    }
+}
+
 /// Has the node that uses this home change it. Returns whether that made a difference.
 pub(super) fn change_in_node(home: &Home, request: &ControlRequest) -> Result<bool, Failure> {
     let reply = ask_node(home, request).map_err(|why| {

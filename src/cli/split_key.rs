@@ -22,7 +22,7 @@ use super::share::PassphraseArgs;
 use crate::access::exposed;
 use crate::backend::KeyFile;
 use crate::cli::add_chain::{TakenHome, add_to_all};
-use crate::cli::provision::{key_heading, next_steps, on_each_machine};
+use crate::cli::provision::{begin_step, key_heading, next_steps, on_each_machine, stop_step};
 use crate::config::{HostPort, KeySource};
 use crate::frost::SigningShare;
 use crate::frost::deal::deal_among;
@@ -41,7 +41,8 @@ use report::tolerance;
 /// passphrase, and `cosigner share import` adds it to that member's home. Import on one member after the other: then no
 /// other chain stops.
 ///
-/// Run it on a machine without a network, or on the validator after stopping it for good.
+/// Run it on a machine without a network, or on the validator. With --state-later the old signer goes on while the
+/// cosigners are set up, until `cosigner begin`.
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("among").required(true), after_help = "\
 Examples:
@@ -169,10 +170,13 @@ fn join(args: &Args) -> Result<String, Failure> {
         _ => "The validators are at the end of each cosigner.toml.",
     };
     let steps = next_steps(&[
-        format!("Stop the validator that has used this key. {signed}"),
+        stop_step(&key, format!("Stop the validator that has used this key. {signed}")),
         validators.to_owned(),
         on_each_machine("--home HOME"),
-        "Set priv_validator_laddr in the validator's config.toml, and start it.".to_owned(),
+        format!(
+            "{}Set priv_validator_laddr in the validator's config.toml, and start it.",
+            begin_step(&key)
+        ),
         "Keep one copy of the key file offline, and remove it from the validator and from here."
             .to_owned(),
     ]);

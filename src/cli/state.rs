@@ -26,7 +26,7 @@ use crate::types::{
 use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile};
 
 pub(super) use export::{hand_over, is_current, signed_elsewhere};
-pub(super) use import::read_state_file;
+pub(super) use import::{Program, read_state_file};
 
 /// The watermark: the highest height, round and step that this cosigner has agreed to sign
 ///
@@ -161,6 +161,9 @@ fn as_json(
 }
 
 fn as_text(stored: &Stored) -> String {
+    if stored.record.awaits_begin() {
+        return format!("chain {}, key {}\n  {AWAITS_BEGIN}\n", stored.chain, stored.key);
+    }
     let mark = described(stored.record.mark());
     let ceiling =
         stored.record.ceiling().map(|ceiling| match stored.record.elsewhere().is_some() {
@@ -171,7 +174,7 @@ fn as_text(stored: &Stored) -> String {
 }
 
 /// A watermark for people, and whether its content is known.
-fn described(mark: Option<&Mark>) -> String {
+pub(super) fn described(mark: Option<&Mark>) -> String {
     let text = words(mark.map(Mark::hrs));
     match mark {
         Some(mark) if mark.fields().is_none() && !is_floor(mark.hrs()) => {
@@ -232,6 +235,9 @@ fn if_member<'t>(taken: &TakenState, text: &'t str) -> &'t str {
 /// What is said of a chain that another signer may have signed for since.
 pub(super) const TAKEN_BACK: &str = "WARNING: the chain was handed over to another signer, and is taken back now. If that signer still runs, \
      do not start this cosigner with the chain: take it out of cosigner.toml.";
+
+pub(super) const AWAITS_BEGIN: &str =
+    "nothing is signed before `cosigner begin` says what the old signer has signed";
 
 const HANDED_OVER: &str = "handed over to another signer: nothing is signed before `cosigner state raise` or `cosigner state import` \
      says what was signed since";

@@ -79,6 +79,12 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             "run this again when it has caught up",
         );
     }
+    if record.awaits_begin() {
+        return Finding::ok(
+            CHAIN,
+            format!("chain {id} is at {height}, and its key waits for `cosigner begin`"),
+        );
+    }
     let next = Height::new(height.get().saturating_add(1)).unwrap_or(*height);
     if let Some(ceiling) = record.ceiling().filter(|ceiling| next > *ceiling) {
         return Finding::problem(

@@ -36,8 +36,9 @@ use crate::home::{
 use crate::ops::ChangeStatus;
 use crate::protocol::Certificates;
 use crate::signing::Start;
-use crate::types::{Cluster, MemberId, name_members};
+use crate::types::{Cluster, ClusterKey, MemberId, name_members};
 use crate::validator::Control;
+use crate::watermark::peek;
 pub(super) use calls::ChangeCall;
 pub(super) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
@@ -98,6 +99,9 @@ pub fn check_change(
     let joining = joining(change);
     let list = list_for(home, joining.is_some())?;
     change.check(&list, &roster_of(&list, certificates)).map_err(text)?;
+    if change.machines.iter().any(|it| it.role != Role::Renews) {
+        check_begun(home, &list)?;
+    }
     let grown = joining.map(|it| it.apply(&list, certificates, me)).transpose()?.flatten();
     for machine in &change.machines {
         let (member, certificate) = (machine.member, machine.certificate);
@@ -122,6 +126,20 @@ pub fn check_change(
         }
     }
     Ok(())
+}
+
+/// A new machine would take over that a key waits, and count its chain as taken out.
+fn check_begun(home: &Home, list: &Cluster) -> Result<(), String> {
+    let waits = |key: &&ClusterKey| {
+        peek(&home.watermarks(), &key.chain, &key.public_key.id())
+            .is_ok_and(|it| it.record.awaits_begin())
+    };
+    match list.keys().values().find(waits) {
+        Some(ClusterKey { chain, .. }) => {
+            Err(format!("chain {chain} waits for `cosigner begin`: no machine joins before that"))
+        }
+        None => Ok(()),
+    }
 }
 
 fn joining(change: &Change) -> Option<MemberChange> {
@@ -192,7 +210,7 @@ impl ChangeKeeper {
                 "the change that member {member} has approved does not fit here: {why}"
             )),
             ([], None) => {
-                Err("no member that answers has proposed a change: `cosigner propose` does"
+                Err("no member that answers has proposed a change: `cosigner propose` or `cosigner begin` does"
                     .to_owned())
             }
             (several, _) => {

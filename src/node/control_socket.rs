@@ -1,5 +1,5 @@
 //! The Unix socket in a member's home, through which commands reach the running node. Only the
-//! home's own user may open it, and no command makes a cosigner sign.
+//! home's own user may open it, and no command asks for a signature.
 
 pub(super) mod line;
 #[cfg(test)]
@@ -22,6 +22,7 @@ use tracing::{info, warn};
 use zeroize::Zeroizing;
 
 use self::line::{ANSWERING, MOST_BYTES, Near, to_line};
+use super::begin_keeper::BeginKeeper;
 use super::certificate_keeper::CertificateKeeper;
 use super::change_keeper::ChangeKeeper;
 use super::drain::{give_up_leadership, obstacle};
@@ -68,12 +69,13 @@ pub(super) struct Keepers {
     pub(super) shares: Option<Arc<ShareMaker>>,
     pub(super) members: Option<MemberKeeper>,
     pub(super) changes: Option<Arc<ChangeKeeper>>,
+    pub(super) begins: Arc<BeginKeeper>,
     pub(super) reloader: Reloader,
 }
 
 impl Keepers {
-    pub(super) const fn alone(reloader: Reloader) -> Self {
-        Self { certificates: None, shares: None, members: None, changes: None, reloader }
+    pub(super) const fn alone(begins: Arc<BeginKeeper>, reloader: Reloader) -> Self {
+        Self { certificates: None, shares: None, members: None, changes: None, begins, reloader }
     }
 }
 
@@ -207,6 +209,7 @@ impl ControlHandler {
             Ok(ControlRequest::LeaderTransfer { to }) => self.transfer_leadership(to).await,
             Ok(ControlRequest::Drain { force }) => self.drain(force).await,
             Ok(ControlRequest::Reload(reload)) => self.keepers.reloader.request(reload).await,
+            Ok(ControlRequest::Begin(request)) => self.keepers.begins.request(request).await,
             Ok(ControlRequest::Reloaded) => self.keepers.reloader.outcome(),
             Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
                 Some(keeper) => keeper.change(&change).await,

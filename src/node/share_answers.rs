@@ -1,10 +1,11 @@
-//! What other members ask this one for: steps of making shares, and how far it is with a change or a reload.
+//! What other members ask this one for: steps of making shares, and how far it is with a change, a begin or a reload.
 
 use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use super::begin_keeper::{BeginCall, BeginKeeper};
 use super::change_keeper::{ChangeCall, ChangeKeeper, WELCOME};
 use super::reload::{ReloadCall, Reloader};
 use super::share_calls::Envelope;
@@ -22,9 +23,10 @@ pub(super) struct ShareCalls {
 /// Does the steps.
 #[derive(Clone)]
 pub(super) struct Answerer {
-    maker: Arc<ShareMaker>,
-    reloader: Reloader,
-    changes: Arc<ChangeKeeper>,
+    pub(super) maker: Arc<ShareMaker>,
+    pub(super) reloader: Reloader,
+    pub(super) changes: Arc<ChangeKeeper>,
+    pub(super) begins: Arc<BeginKeeper>,
 }
 
 /// How many steps are done at the same time. Each of 14 others may wait for one that waits for all others.
@@ -37,14 +39,9 @@ impl Default for ShareCalls {
 }
 
 impl ShareCalls {
-    pub(super) fn begin(
-        &self,
-        maker: Arc<ShareMaker>,
-        reloader: Reloader,
-        changes: Arc<ChangeKeeper>,
-    ) {
+    pub(super) fn begin(&self, answerer: Answerer) {
         // Once in a process.
-        let _ = self.maker.set(Answerer { maker, reloader, changes });
+        let _ = self.maker.set(answerer);
     }
 
     /// Waits until one more step may be done. However many calls a member makes, those that wait end with its patience.
@@ -61,6 +58,9 @@ impl Answerer {
         }
         if let Ok(call) = self.open::<ChangeCall>(from, call).await {
             return SecretJson::of(&self.changes.answer(from, call).await, b"");
+        }
+        if let Ok(call) = self.open::<BeginCall>(from, call).await {
+            return SecretJson::of(&self.begins.answer(call).await, b"");
         }
         if let Ok(call) = self.open::<ReloadCall>(from, call).await {
             return SecretJson::of(&self.reloader.answer(call).await, b"");

@@ -1,6 +1,6 @@
 //! The thread of the signing engine: its runtime, its connections, and its end.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::io;
 use std::sync::Arc;
@@ -38,6 +38,8 @@ pub(super) struct EngineParts {
 /// What the connections to the validators need.
 pub(super) struct Dialling {
     pub(super) validators: Vec<ValidatorSettings>,
+    /// The chains whose old signers still sign.
+    pub(super) not_yet: watch::Receiver<BTreeSet<ChainId>>,
     pub(super) noise_identity: Option<Arc<Identity>>,
     pub(super) signer: Signer,
     pub(super) control: Control,
@@ -66,7 +68,7 @@ pub(super) fn spawn_signing(
 async fn sign(
     EngineParts { thread, events, network, dialling, stop }: EngineParts,
 ) -> Option<Ending> {
-    let Dialling { validators, noise_identity, signer, control } = dialling;
+    let Dialling { validators, not_yet, noise_identity, signer, control } = dialling;
     let (peer_events, peer_queue) = unbounded_channel();
     let mut services = JoinSet::new();
     if let Some(network) = network
@@ -76,8 +78,14 @@ async fn sign(
         return None;
     }
     for ValidatorSettings { chain, address } in validators {
-        let identity = noise_identity.clone();
-        tokio::spawn(validator::run(chain, address, identity, signer.clone(), control.clone()));
+        let (identity, mut not_yet) = (noise_identity.clone(), not_yet.clone());
+        let serving =
+            validator::run(chain.clone(), address, identity, signer.clone(), control.clone());
+        tokio::spawn(async move {
+            if not_yet.wait_for(|chains| !chains.contains(&chain)).await.is_ok() {
+                serving.await;
+            }
+        });
     }
     // Run the engine as a task, not as the main future: the runtime polls its sockets each time the
     // main future is woken.

@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
 use super::background::{readmit_voters, serve_raft_commands, tell_leader};
+use super::begin_keeper::BeginKeeper;
 use super::boot_record_writer::BootRecordWriter;
 use super::certificate_keeper::CertificateKeeper;
 use super::chains::{ChainParts, KeyFacts};
@@ -36,7 +37,7 @@ use super::observer::Observer;
 use super::raft_transport::Incoming;
 use super::reload::{Members, Origin, Reloader, SettingsText};
 use super::service::RunningService;
-use super::share_answers::ShareCalls;
+use super::share_answers::{Answerer, ShareCalls};
 use super::share_calls::OtherMembers;
 use super::share_maker::{HomeVault, ShareMaker, others_of};
 use super::signals::Signals;
@@ -46,7 +47,7 @@ use super::status_source::{Observed, StatusSource};
 use super::unserved_key::unserved_key;
 use super::watermark_files::hand_over;
 use super::{listen, present, systemd};
-use crate::config::{NodeSettings, Settings};
+use crate::config::{NodeSettings, Settings, ValidatorSettings};
 use crate::frost::HedgeSecret;
 use crate::history::History;
 use crate::home::{
@@ -55,6 +56,7 @@ use crate::home::{
 };
 use crate::ops::{self, RequestStats, VERSION};
 use crate::peer::{RaftChannels, Setup};
+use crate::privval::noise;
 use crate::protocol::{Hello, Identity, PROTOCOL};
 use crate::raft::{Raft, RaftError, Timing, raft_generation_of};
 use crate::signing::{Engine, EngineOptions, Input, KEEP_OPEN, Replica, Start, UnservedKey};
@@ -226,9 +228,7 @@ impl Node {
         let peer_id = noise_identity.as_ref().map(|it| it.peer_id().to_string());
         let node = Self { me, cluster, chains, control, events, stop, started, explainer, peer_id };
         // Start signing. Everything after this runs beside it, on the background runtime.
-        let signer = Signer { events: node.events.clone(), chains: Arc::clone(&node.chains) };
-        let (validators, control) = (settings.validators, node.control.clone());
-        let dialling = Dialling { validators, noise_identity, signer, control };
+        let dialling = node.dialling(settings.validators, noise_identity, &keepers);
         let parts = EngineParts { thread, events: event_queue, network, dialling, stop: stopping };
         let (signing, ended) = spawn_signing(parts)?;
         // Start Raft, the gRPC service, the health endpoints and the socket for commands.
@@ -258,6 +258,17 @@ impl Node {
             drain_calls.finished();
         }
         told.map(|_| drain_calls)
+    }
+
+    fn dialling(
+        &self,
+        validators: Vec<ValidatorSettings>,
+        noise_identity: Option<Arc<noise::Identity>>,
+        keepers: &Keepers,
+    ) -> Dialling {
+        let signer = Signer { events: self.events.clone(), chains: Arc::clone(&self.chains) };
+        let (control, not_yet) = (self.control.clone(), keepers.begins.not_dialled.subscribe());
+        Dialling { validators, not_yet, noise_identity, signer, control }
     }
 
     /// Starts Raft as soon as the disk is known to be current (I8). On an older copy of the state
@@ -449,10 +460,12 @@ impl Place {
         events: &UnboundedSender<Event>,
         control: &Control,
     ) -> Result<Keepers, NodeError> {
+        let (me, chains) = (self.options.me, parts.starting.iter().map(|(chain, _)| chain));
         let Some(member) = &mut self.member else {
-            return Ok(Keepers::alone(Reloader::new(origin, None)));
+            let begins = BeginKeeper::start(me, chains, events, None);
+            return Ok(Keepers::alone(begins, Reloader::new(origin, None)));
         };
-        let (me, setup) = (self.options.me, &member.network.setup);
+        let setup = &member.network.setup;
         let certificates = CertificateKeeper {
             home: home.clone(),
             cluster: member.cluster.clone(),
@@ -475,6 +488,7 @@ impl Place {
         let running = RunningHome { home: home.clone(), cipher: member.shares.cipher.clone() };
         let vault = HomeVault::new(running, me, dialects.collect(), events.clone());
         let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
+        let begins = BeginKeeper::start(me, chains, events, Some(others.clone()));
         let members = Members { me, list: member.cluster.clone(), others: others.clone() };
         let reloader = Reloader::new(origin, Some(members));
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
@@ -490,9 +504,11 @@ impl Place {
             control: control.clone(),
         };
         let changes = ChangeKeeper::start(parts, &self.options.start);
-        member.share_calls.begin(Arc::clone(&maker), reloader.clone(), Arc::clone(&changes));
+        let answerer = Answerer { maker, reloader, changes, begins };
+        member.share_calls.begin(answerer.clone());
+        let Answerer { maker, reloader, changes, begins } = answerer;
         let (certificates, members, changes) = (Some(certificates), Some(members), Some(changes));
-        Ok(Keepers { certificates, shares: Some(maker), members, changes, reloader })
+        Ok(Keepers { certificates, shares: Some(maker), members, changes, begins, reloader })
     }
 
     fn explainer(&self, memory: Memory) -> Explainer {

@@ -1,12 +1,12 @@
-//! Compares the blocks of a chain with this validator, by the RPC of a CometBFT node. What the node says is shown, and decides
-//! nothing.
+//! Compares the blocks of a chain with this validator, by the RPC of a CometBFT node. What the node says never lets anything be
+//! signed.
 
 use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
 use crate::history::{Heights, InBlock};
-use crate::types::printable;
+use crate::types::{Height, Hrs, Round, Step, printable};
 
 /// After this long, a comparison leaves the rest to the next one.
 const AT_A_TIME: Duration = Duration::from_secs(1);
@@ -16,6 +16,8 @@ const MOST_BEHIND: i64 = 10_000;
 const NODE_BEHIND: i64 = 20;
 /// Node and votes are both so far below what was compared only if the chain has begun anew.
 const BEGUN_ANEW: i64 = 100;
+/// So many blocks are searched for a vote, at each end.
+const LOOKED_AT: i64 = 20;
 /// CometBFT has at most 10 000 validators.
 const MOST_PAGES: usize = 100;
 /// Longest text of the node that is shown, in bytes.
@@ -73,6 +75,30 @@ where
             }
             None => Ok(()),
         }
+    }
+
+    /// A precommit of the validator in a block that is later than `last`. It looks at the blocks after that, and at the newest.
+    /// The error says why the node does not tell.
+    pub fn precommit_after(&self, last: Hrs) -> Result<Option<Hrs>, String> {
+        let (earliest, latest) = self.heights()?;
+        let first = last.height.get().max(earliest).max(1);
+        let newest = latest.saturating_sub(LOOKED_AT).max(first);
+        let oldest = first..first.saturating_add(LOOKED_AT).min(newest);
+        for height in (newest..=latest).rev().chain(oldest) {
+            let Some(answer) = self.result(&format!("/commit?height={height}"))? else { continue };
+            // An absent precommit has no address.
+            let signatures = list(&answer, "/signed_header/commit/signatures")?;
+            if !signatures.iter().any(|it| self.is_own(it, "/validator_address")) {
+                continue;
+            }
+            let round = i32::try_from(number(&answer, "/signed_header/commit/round")?).ok();
+            let at = Height::new(height).ok().zip(round.and_then(|round| Round::new(round).ok()));
+            let at = at.map(|(height, round)| Hrs { height, round, step: Step::Precommit });
+            if at > Some(last) {
+                return Ok(at);
+            }
+        }
+        Ok(None)
     }
 
     /// The first and the last block that the node has.

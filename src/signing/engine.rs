@@ -210,9 +210,16 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.set_generations(&key, others, unsettled);
             }
             Input::TakeOver { chain, records, lowest } => {
-                if let Some(record) = cx.participant.take_over(&chain, records, lowest, wall) {
-                    cx.effects.push(Effect::Write { chain, record });
-                }
+                let record = cx.participant.take_over(&chain, records, lowest, wall);
+                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
+            }
+            Input::Begin(chain, last) => {
+                let record = cx.participant.begin(&chain, last, wall);
+                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
+            }
+            Input::Follow(chain, told) => {
+                let record = cx.participant.follow(&chain, &told, wall);
+                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
             }
             Input::Unserved(key, record) => self.recovery.hold_unserved(key, record),
             Input::Misfit { chain, why } => cx.misfits.set(chain, why, now),
@@ -769,6 +776,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 holders: cx.keys.get(chain).map(|key| key.members.clone()).unwrap_or_default(),
                 watermark: cx.participant.record(chain).and_then(Record::hrs),
                 ceiling: cx.participant.record(chain).and_then(Record::ceiling),
+                record: cx.participant.record(chain).cloned(),
                 nonces_ready,
                 misfit: self.misfit(chain),
                 unable: cx.inability(chain, cx.me),

@@ -8,7 +8,8 @@ use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
-    Elsewhere, JumpLimit, Record, Told, Watermarked, has_unconfirmed_limit, merge_records,
+    Elsewhere, JumpLimit, Mark, Record, Told, Watermarked, has_unconfirmed_limit, highest,
+    merge_records,
 };
 
 impl Participant {
@@ -138,6 +139,27 @@ impl Participant {
         let told: Vec<Told> =
             records.into_iter().map(|record| Told::by_holder(record, own)).collect();
         self.merge(chain, &told, lowest, now)
+    }
+
+    /// The signer that had the key has stopped for good after `last`, as this member's own operator says. One record raises the
+    /// watermark and lifts what has stopped the chain, so that no crash comes in between (I2). Returns the record to write.
+    pub fn begin(&mut self, chain: &ChainId, last: Mark, now: UnixMillis) -> Option<Record> {
+        // A disk that may be old does not know what else limits the key.
+        self.state_current.as_ref()?;
+        let state = self.chains.get_mut(chain).filter(|it| it.record.elsewhere().is_some())?;
+        let mark = highest([state.record.mark().cloned(), Some(last)])?;
+        state.record = Record::moved_in(mark, now).keeping_limits_of(&state.record);
+        Some(state.record.clone())
+    }
+
+    /// These are the records of others that sign for a chain which this member does not. If a state recovery would go on with them, it
+    /// does so now. Returns the record to write.
+    pub fn follow(&mut self, chain: &ChainId, told: &[Told], now: UnixMillis) -> Option<Record> {
+        self.state_current.as_ref()?;
+        let state = self.chains.get_mut(chain).filter(|it| it.record.elsewhere().is_some())?;
+        let merged = merge_records(Some(&state.record), told, state.weakest_threshold(), now);
+        state.record = merged.filter(|record| record.elsewhere().is_none())?;
+        Some(state.record.clone())
     }
 
     /// I8: merges the record with those of other members (`watermark::merge_records`), and gives no shares of generations before

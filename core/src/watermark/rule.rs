@@ -164,6 +164,18 @@ impl Record {
         Self::at_mark(Mark::bytes_unknown(hrs), now)
     }
 
+    /// The record of a key whose old signer still signs (`--state-later`): it permits nothing until it is told what that one has
+    /// signed.
+    #[must_use]
+    pub const fn before_begin(now: UnixMillis) -> Self {
+        Self::floor(Height::FIRST, now).with_elsewhere(Some(Elsewhere::LeftOut))
+    }
+
+    /// Whether this is such a record.
+    pub fn awaits_begin(&self) -> bool {
+        self.elsewhere.is_some() && self.mark == Self::before_begin(self.at).mark
+    }
+
     /// A record with a mark from elsewhere and the credit of a new record.
     #[must_use]
     pub const fn at_mark(mark: Mark, now: UnixMillis) -> Self {
@@ -273,9 +285,10 @@ impl Record {
     }
 
     /// Whether the watermark may rise to this height without a jump. A peer's report of a greater
-    /// height is ignored (I8), because a lying peer could otherwise stop the key permanently.
+    /// height is ignored (I8), because a lying peer could otherwise stop the key permanently. A key that waits for its old signer
+    /// knows no height of the chain.
     pub fn allows_rise_to(&self, height: Height, now: UnixMillis, limit: JumpLimit) -> bool {
-        self.hrs().is_none_or(|recorded| {
+        self.hrs().filter(|_| !self.awaits_begin()).is_none_or(|recorded| {
             height <= recorded.height
                 || self.credit_after(recorded.height, height, now, limit).is_ok()
         })

@@ -14,7 +14,7 @@ use crate::frost::SigningShare;
 use crate::home::{Home, LoadError, TakenState, open_keys, take_state};
 use crate::keystore::Keystore;
 use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
-use crate::watermark::{Fault, FileError, Record, WatermarkFile, peek};
+use crate::watermark::{Fault, FileError, Record, Stored, WatermarkFile, peek};
 
 /// A member's home, taken: its lock is held until this is dropped.
 pub(in crate::cli) struct TakenHome {
@@ -263,6 +263,12 @@ impl TakenHome {
             Floor::Given(record) => (Some(record), true),
         };
         match (peek(&self.home.watermarks(), chain, key), floor) {
+            // The old signer still signs, whatever this home knows from earlier.
+            (Ok(Stored { record, .. }), Some(floor)) if floor.awaits_begin() => {
+                let elsewhere = record.elsewhere().or(floor.elsewhere());
+                let higher = if floor.hrs() > record.hrs() { floor } else { record };
+                Ok(Some((Watermark::Raise, higher.with_elsewhere(elsewhere))))
+            }
             (Ok(stored), Some(floor)) if floor.hrs() > stored.record.hrs() => {
                 Ok(Some((Watermark::Raise, floor)))
             }

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use super::{ask, members};
-use crate::cli::{Failure, note, print};
+use crate::cli::{Failure, begin, note, print};
 use crate::custody::{Change, Machine, Role};
 use crate::home::{Home, KnownMembers};
 use crate::node::{ChangeRequest, ControlReply};
@@ -13,13 +13,13 @@ use crate::types::{Cluster, members_and_verb};
 /// What is read of an answer, in bytes.
 const LONGEST_ANSWER: u64 = 256;
 
-/// Approve the change of members that another cosigner has proposed
+/// Approve what another cosigner has proposed: a change of members, or that a key begins to sign
 ///
 /// No cosigner changes who holds the key because another one says so. This shows what would change, and asks for the number that each new
 /// machine shows **on its own screen**, or else for `y`. The change is carried out when all have approved and run; `cosigner status`
-/// says who is missing. An approval outlives a restart, but not a reboot.
+/// says who is missing. The approval of a change outlives a restart, but not a reboot.
 ///
-/// A script cannot read what it approves: let it run the same `cosigner propose` on each member instead.
+/// A script cannot read what it approves: let it run the same `cosigner propose` or `cosigner begin` on each member instead.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -48,12 +48,20 @@ pub(super) struct Answers {
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let known = members(home)?;
     if args.withdraw {
+        if begin::withdraw(home)? {
+            return print(
+                "withdrawn: the key goes on waiting, unless enough other members approve\n",
+            );
+        }
         return print(match ask(home, ChangeRequest::Withdraw)? {
             ControlReply::Changed { changed: true } => {
                 "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it\n"
             }
             _ => "nothing was approved here\n",
         });
+    }
+    if args.answers.number.is_empty() && begin::approve_proposed(home, args.answers.yes)? {
+        return Ok(());
     }
     let ControlReply::Proposed { change, by } = ask(home, ChangeRequest::Show)? else {
         return Err(Failure::failed("the node names no change"));
@@ -75,10 +83,7 @@ pub(super) fn approve(
     };
     let strange: Vec<&Machine> = change.machines.iter().filter(is_strange).collect();
     strange.iter().try_for_each(|machine| check_number(&change, machine, &answers.number))?;
-    if strange.is_empty()
-        && !answers.yes
-        && !["y", "yes"].contains(&typed("Approve it? [y/N] ")?.to_lowercase().as_str())
-    {
+    if strange.is_empty() && !answers.yes && !is_confirmed("Approve it?")? {
         return Err(Failure::refused("nothing was approved"));
     }
     ask(home, ChangeRequest::Approve(change))?;
@@ -105,6 +110,10 @@ fn check_number(change: &Change, machine: &Machine, given: &[String]) -> Result<
         "that is not the number of the machine that is proposed for {address}, so nothing was approved. If you have typed it right, its \
          line or its invitation was changed on the way, or the invitation is from before other members came or went"
     )))
+}
+
+pub(in crate::cli) fn is_confirmed(question: &str) -> Result<bool, Failure> {
+    Ok(["y", "yes"].contains(&typed(&format!("{question} [y/N] "))?.to_lowercase().as_str()))
 }
 
 fn typed(question: &str) -> Result<String, Failure> {

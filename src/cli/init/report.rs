@@ -3,7 +3,7 @@
 use crate::backend::{Pin, Pkcs11Source, Source, Token};
 use crate::cli::provision::{
     COMPARE, NewCluster, NewKey, cluster_heading, is_trial, key_heading, listen_step, next_steps,
-    on_each_machine, peer_line, trial_steps, wrapped,
+    on_each_machine, peer_line, stop_step, trial_steps, wrapped,
 };
 use crate::home::Home;
 use crate::privval::noise::PeerId;
@@ -123,11 +123,12 @@ fn stop(key: &NewKey<'_>, source: &Source, homes: &str) -> String {
         Source::File(_) => " Take the key file away from the validator.",
         Source::Pkcs11(_) | Source::AwsKms(_) => "",
     };
-    format!(
+    let now = format!(
         "Stop whatever signs with this key now (the validator itself, tmkms, Horcrux, another cosigner), for \
          good: two signers do not know of each other. If it has signed {again}, delete {homes} and make them \
          again with the present state.{key_file}"
-    )
+    );
+    stop_step(key, now)
 }
 
 fn validators(key: &NewKey<'_>, file: &str) -> String {

@@ -14,7 +14,7 @@ use crate::types::{ChainId, ClusterKey, Height, PublicKey, UnixMillis};
 use crate::validator::Address as ValidatorAddress;
 use crate::watermark::{Dialect, Record, read_state};
 
-/// What homes say about a chain, and the watermark that its key begins with: exactly one of the three in the group.
+/// What homes say about a chain, and the watermark that its key begins with: exactly one of the group.
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("floor").required(true))]
 pub(in crate::cli) struct ChainArgs {
@@ -32,6 +32,10 @@ pub(in crate::cli) struct ChainArgs {
     /// This key has never signed anything for this chain, anywhere
     #[arg(long, group = "floor")]
     never_signed: bool,
+    /// The old signer goes on for now: nothing is signed, and no validator is dialled, before `cosigner begin` says what it has
+    /// signed
+    #[arg(long, group = "floor")]
+    state_later: bool,
     /// What the chain's addresses begin with, before valcons
     #[arg(long, value_name = "PREFIX", default_value = "cosmos", value_parser = prefix)]
     pub(super) bech32_prefix: Bech32Prefix,
@@ -55,6 +59,9 @@ impl ChainArgs {
     fn record(&self, key: &PublicKey, now: UnixMillis) -> Result<Record, Failure> {
         if let Some(height) = self.state_height {
             return Ok(Record::floor(height, now));
+        }
+        if self.state_later {
+            return Ok(Record::before_begin(now));
         }
         // clap has seen to it that exactly one of the flags is there.
         let Some(path) = &self.state_file else { return Ok(Record::never_signed(now)) };

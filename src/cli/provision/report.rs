@@ -7,7 +7,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
-use crate::cli::state::is_floor;
+use crate::cli::state::{AWAITS_BEGIN, is_floor};
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::validator::Address;
@@ -19,6 +19,7 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
         other => format!("algorithm   {other}\n"),
     };
     let watermark = match key.record.hrs() {
+        _ if key.record.awaits_begin() => AWAITS_BEGIN.to_owned(),
         Some(hrs) if is_floor(hrs) => {
             format!("{}: nothing at or below this height is signed", hrs.height)
         }
@@ -63,10 +64,27 @@ fn listen_address(key: &NewKey<'_>, ip: &str, signer: &PeerId) -> String {
     }
 }
 
+/// The step that ends the old signer: `now`, unless its state comes later.
+pub(in crate::cli) fn stop_step(key: &NewKey<'_>, now: String) -> String {
+    if key.record.awaits_begin() { String::new() } else { now }
+}
+
+/// What comes before the validator gets its new signer, if the old one still signs.
+pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
+    match key.record.awaits_begin() {
+        true => {
+            "When all is ready, stop the old signer for good, and give its state to `cosigner begin`; in a cluster, \
+             `cosigner approve` on the others follows. "
+        }
+        false => "",
+    }
+}
+
 /// The step that names the signer to the validator.
 pub(in crate::cli) fn listen_step(key: &NewKey<'_>, signer: &PeerId, who: &str) -> String {
+    let begin = begin_step(key);
     format!(
-        "In the validator's config.toml set\n  priv_validator_laddr = \"{}\"\n\
+        "{begin}In the validator's config.toml set\n  priv_validator_laddr = \"{}\"\n\
          (reachable for {who}), and start it.",
         listen_address(key, "0.0.0.0", signer)
     )

@@ -2,7 +2,7 @@
 
 use crate::cli::provision::{
     COMPARE, NewCluster, cluster_heading, is_trial, listen_step, next_steps, on_each_machine,
-    trial_steps,
+    stop_step, trial_steps,
 };
 use crate::privval::noise::PeerId;
 use crate::types::{Cluster, Threshold};
@@ -51,11 +51,15 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
         Some(_) => "since its state file was taken",
         None => "anything for this chain by now",
     };
+    let stopped = if new.key.record.awaits_begin() { ", once that has stopped," } else { "" };
     let steps = next_steps(&[
         COMPARE.to_owned(),
-        format!(
-            "Stop the validator, and keep it stopped until step 6. If it has signed {signed}, delete \
+        stop_step(
+            &new.key,
+            format!(
+                "Stop the validator, and keep it stopped until step 6. If it has signed {signed}, delete \
              {out}/cosigner-* and split again with the present state file."
+            ),
         ),
         format!(
             "Copy each directory whole to its own machine, for example\n  \
@@ -64,9 +68,10 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
             first.display(),
             threshold.t()
         ),
-        "Keep one copy of the key file offline, as the seed backup, and remove it from the validator and \
-         from here. It must never be used to sign again, anywhere."
-            .to_owned(),
+        format!(
+            "Keep one copy of the key file offline, as the seed backup, and remove it from the validator{stopped} and \
+             from here. It must never be used to sign again, anywhere."
+        ),
         on_each_machine("--home /var/lib/cosigner"),
         listen_step(&new.key, signer, "the cosigners only"),
     ]);

@@ -58,7 +58,7 @@ pub(in crate::cli) struct Args {
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
-enum Program {
+pub(in crate::cli) enum Program {
     Cometbft,
     Horcrux,
     Tmkms,

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::custody::{Change, SecretJson, Shard};
 use crate::home::{Home, MemberChange};
+use crate::node::begin_keeper::{BeginRequest, Beginning};
 use crate::node::change_keeper::ChangeRequest;
 use crate::node::reload::Reload;
 use crate::protocol::Certificates;
@@ -36,6 +37,8 @@ pub enum ControlRequest {
     Members(MemberChange),
     /// What is proposed once, and approved on each member.
     Change(ChangeRequest),
+    /// The old signer of a chain has stopped.
+    Begin(BeginRequest),
     /// Make a key with all members. Replies follow until it is there.
     NewKey {
         chain: ChainId,
@@ -86,6 +89,7 @@ pub enum ControlReply {
         change: Change,
         by: Vec<MemberId>,
     },
+    Beginning(Beginning),
     /// A step of making shares is done. More replies follow.
     Step {
         what: String,

@@ -47,11 +47,15 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     fs::write(home.cosigner_toml(), "").unwrap();
     let reloader =
         Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
+    let begins = BeginKeeper::start(me, [].iter(), &node.events, None);
     ControlSocket::open(
         home,
         ControlHandler {
             node,
-            keepers: Keepers { certificates: Some(certificates), ..Keepers::alone(reloader) },
+            keepers: Keepers {
+                certificates: Some(certificates),
+                ..Keepers::alone(begins, reloader)
+            },
             drain: unbounded_channel().0,
         },
     )

@@ -38,10 +38,23 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
     let reason = NotReady::of(line.word);
     let (meaning, remedy) = reason.map_or(("it is not ready", "read its log"), in_words);
     let handed_over = line.chain.filter(|it| it.ceiling == HANDED_OVER);
+    let is_unused = |it: &ChainStatus| {
+        it.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX)
+    };
+    let awaits_begin =
+        reason == Some(NotReady::CeilingReached) && handed_over.is_some_and(is_unused);
+    let meaning = if awaits_begin {
+        "holds the key, and signs nothing before `cosigner begin`"
+    } else {
+        meaning
+    };
     let remedy = match (&line.explanation, handed_over) {
         // Every member tells what the validator of one asks for.
         (Some(said), _) => {
             said.rsplit_once(", says member ").map_or(said.as_str(), |it| it.0).to_owned()
+        }
+        (None, Some(_)) if awaits_begin => {
+            "stop the old signer for good, then run `cosigner begin` on one cosigner, and `cosigner approve` on others".to_owned()
         }
         (None, Some(ChainStatus { id, .. })) if reason == Some(NotReady::CeilingReached) => {
             format!(
@@ -59,7 +72,8 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
     // Any member can coordinate without a leader, and every member reports the misfit of one validator.
     let is_mild = matches!(reason, Some(NotReady::NoQuorum | NotReady::ValidatorMismatch));
     let word = reason.map_or("not_ready", NotReady::word);
-    let finding = Finding::warning(word, text, remedy).problem_if(by.is_none() && !is_mild);
+    let finding =
+        Finding::warning(word, text, remedy).problem_if(by.is_none() && !is_mild && !awaits_begin);
     Finding { member: by, chain_id: line.chain.map(|chain| chain.id.clone()), ..finding }
 }
 

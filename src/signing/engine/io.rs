@@ -14,7 +14,7 @@ use crate::signing::coordinator::raw_session::RawReply;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Signature, Threshold};
-use crate::watermark::{Record, Watermarked};
+use crate::watermark::{Mark, Record, Told, Watermarked};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::Starting;
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
@@ -141,6 +141,10 @@ pub enum Input {
         /// The first generation of which this member still gives shares.
         lowest: u32,
     },
+    /// The old signer of a chain has stopped for good after this, as the operator of this member says.
+    Begin(ChainId, Mark),
+    /// Others sign for a chain that this member has left out, and have these records.
+    Follow(ChainId, Vec<Told>),
     /// This member holds this of a chain that the process does not serve, and its file has this record.
     Unserved(UnservedKey, Option<Record>),
     /// A validator of this node requests something that the settings rule out, or has stopped doing
@@ -329,6 +333,8 @@ pub struct ChainSnapshot {
     pub watermark: Option<Hrs>,
     /// Nothing above this height is signed.
     pub ceiling: Option<Height>,
+    /// The whole record, also if its write is in flight.
+    pub record: Option<Record>,
     /// The number of nonce commitments held of the member with the fewest.
     pub nonces_ready: usize,
     /// What a validator requests that the settings of a member rule out.

@@ -1,0 +1,191 @@
+//! `begin`, and what `approve` does for it.
+
+use std::io::{self, IsTerminal as _};
+use std::path::{Path, PathBuf};
+
+use super::address::{chain_id, unknown_chain, which_chain};
+use super::running::ask;
+use super::state::{Program, height, is_floor, now, read_state_file};
+use super::{Failure, note, print};
+use crate::cli::change::approve::is_confirmed;
+use crate::config::Overrides;
+use crate::custody::LastSigned;
+use crate::home::{Home, consensus_keys};
+use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest};
+use crate::ops::{Comparison, get_from};
+use crate::types::{ChainId, Height, HostPort, Hrs, PublicKey, members_and_verb};
+use crate::watermark::{Mark, Record, highest, peek};
+
+/// How to do without a file that is refused.
+const OTHERWISE: &str =
+    "--state-height H does without the file: give a height that the chain has not reached";
+
+/// Tell a key that waits what its old signer has signed, so that it begins to sign
+///
+/// A key that was set up with --state-later signs nothing, and dials no validator. Stop the old signer for good, copy its state only
+/// then, and run this on one cosigner. Then run `cosigner approve` on others, until as many have approved as sign together; the
+/// rest follows by itself. It also takes back a chain that was handed over: approve that on all.
+///
+/// If the blocks of the chain have a later vote of this validator, the state is refused. They are seen with --rpc, or with `rpc` in the
+/// [[chain]] of cosigner.toml.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "\
+Examples:
+  cosigner begin --home /var/lib/cosigner --state-file priv_validator_state.json --rpc http://10.0.0.2:26657
+  ssh 10.0.0.1 cat .gaia/data/priv_validator_state.json | cosigner begin --state-file -
+  cosigner begin --from tmkms --state-file cosmoshub-4-consensus.json
+  cosigner begin --state-height 21000010
+
+`cosigner state import --help` names the files of each program. An approval ends when the node starts anew.
+Exit codes: 0 approved; 1 no node runs; 2 the chain does not wait, or a file is unfit; 3 the state is too old, or you said no.",
+    group = clap::ArgGroup::new("state").required(true)
+)]
+pub(super) struct Args {
+    /// The chain; may be left out if only one waits
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// A state file of the old signer, copied after it has stopped, or - for standard input; of several the highest counts
+    #[arg(long = "state-file", value_name = "FILE", group = "state")]
+    state_files: Vec<PathBuf>,
+    /// The program that wrote the files
+    #[arg(long, value_name = "PROGRAM", default_value = "cometbft")]
+    from: Program,
+    /// Instead of a file: sign nothing at or below this height, which the chain has not reached
+    #[arg(long, value_name = "H", group = "state", value_parser = height)]
+    state_height: Option<Height>,
+    /// The RPC of a node of the chain that still runs
+    #[arg(long, value_name = "URL", value_parser = HostPort::of_rpc)]
+    rpc: Option<HostPort>,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let (chain, key) = waiting_key(home, args.chain_id.as_ref())?;
+    let last = LastSigned::of(&chain, &args.mark(&chain, &key)?);
+    check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref())?;
+    // In a script, the command itself is the operator's word.
+    approve(home, chain, last, !io::stdin().is_terminal())
+}
+
+impl Args {
+    fn mark(&self, chain: &ChainId, key: &PublicKey) -> Result<Mark, Failure> {
+        let read = |path: &PathBuf| {
+            let path = if path == "-" { Path::new("/dev/stdin") } else { path };
+            read_state_file(path, self.from.into(), chain, key, OTHERWISE)
+        };
+        let in_files: Vec<Option<Mark>> =
+            self.state_files.iter().map(read).collect::<Result<_, _>>()?;
+        let given = self.state_height.map(|height| Record::floor(height, now()).mark().cloned());
+        highest(in_files.into_iter().chain(given)).ok_or_else(|| {
+            Failure::refused(format!(
+                "this state says that the key has never signed; a node with a remote signer has such a file, too. Give that of the \
+                 signer. {OTHERWISE}"
+            ))
+        })
+    }
+}
+
+/// The chain that was named; else the only one that waits, or that there is.
+fn waiting_key(home: &Home, named: Option<&ChainId>) -> Result<(ChainId, PublicKey), Failure> {
+    let keys = consensus_keys(home)?;
+    let waits = |(chain, key): &(&ChainId, &PublicKey)| {
+        let stored = peek(&home.watermarks(), chain, &key.id());
+        keys.len() == 1 || stored.is_ok_and(|it| it.record.elsewhere().is_some())
+    };
+    let waiting: Vec<&ChainId> = keys.iter().filter(waits).map(|(chain, _)| chain).collect();
+    let only = waiting.first().copied().filter(|_| waiting.len() == 1);
+    let chain = named.or(only).ok_or_else(|| which_chain(keys.keys()))?;
+    let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
+    Ok((chain.clone(), key.clone()))
+}
+
+/// Refuses a state that is older than a vote in the chain's blocks. Only a node that was `named` has to answer: that of the settings may
+/// be the validator, which stands still.
+fn check_blocks(
+    home: &Home,
+    chain: &ChainId,
+    key: &PublicKey,
+    last: Hrs,
+    named: Option<&HostPort>,
+) -> Result<(), Failure> {
+    let settings = home.settings(&Overrides::default())?;
+    let set = settings.chains.iter().find(|it| it.id == *chain).and_then(|it| it.rpc.as_ref());
+    let Some(rpc) = named.or(set) else {
+        note(format_args!("not compared with the chain's blocks: no RPC is known"));
+        return Ok(());
+    };
+    let get = |path: &str| get_from(rpc, path).map(|(_, body)| body);
+    let blocks = Comparison::new(get, chain.to_string(), hex::encode(key.address()));
+    match blocks.precommit_after(last) {
+        Ok(None) => {
+            note(format_args!("the blocks at http://{rpc} have no later vote of this validator"))
+        }
+        Ok(Some(later)) => {
+            return Err(Failure::refused(format!(
+                "block {} has a vote of this validator, and the state ends at {last}: the state is not the last one, or the old signer \
+                 still runs. Stop it for good, and copy its state again. Nothing was approved",
+                later.height
+            )));
+        }
+        Err(why) if named.is_some() => {
+            return Err(Failure::failed(format!(
+                "--rpc http://{rpc}: {why}. Nothing was approved"
+            )));
+        }
+        Err(why) => note(format_args!("not compared with the chain's blocks: http://{rpc}: {why}")),
+    }
+    Ok(())
+}
+
+/// Approves the state that another member has. Returns whether there was one.
+pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> {
+    let ControlReply::Beginning(Beginning { chain, last, by, .. }) =
+        ask(home, &ControlRequest::Begin(BeginRequest::Show))?
+    else {
+        return Ok(false);
+    };
+    note(format_args!(
+        "{} approved that chain {chain} begins",
+        members_and_verb(&by, "has", "have")
+    ));
+    let (chain, key) = waiting_key(home, Some(&chain))?;
+    check_blocks(home, &chain, &key, last.hrs, None)?;
+    approve(home, chain, last, yes).map(|()| true)
+}
+
+fn approve(home: &Home, chain: ChainId, last: LastSigned, yes: bool) -> Result<(), Failure> {
+    match is_floor(last.hrs) {
+        true => note(format_args!("  everything above height {} may be signed", last.hrs.height)),
+        false => {
+            note(format_args!("  everything after {} (height/round/step) may be signed", last.hrs))
+        }
+    }
+    if !yes
+        && !is_confirmed(
+            "Has the old signer signed nothing later, and does it stand still for good?",
+        )?
+    {
+        return Err(Failure::refused("nothing was approved"));
+    }
+    let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
+    let ControlReply::Beginning(Beginning { chain, by, needed, .. }) = ask(home, &request)? else {
+        return print("the chain has begun here already\n");
+    };
+    print(&match usize::from(needed).saturating_sub(by.len()) {
+        0 => format!(
+            "approved: chain {chain} begins. Start the validator's node, if it does not run\n"
+        ),
+        1 => format!(
+            "approved. Chain {chain} begins when you run `cosigner approve` on one more cosigner\n"
+        ),
+        more => format!(
+            "approved. Chain {chain} begins when you run `cosigner approve` on {more} more cosigners\n"
+        ),
+    })
+}
+
+/// Takes back the approval of a state. Returns whether there was one.
+pub(super) fn withdraw(home: &Home) -> Result<bool, Failure> {
+    let reply = ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))?;
+    Ok(reply == ControlReply::Changed { changed: true })
+}

@@ -1,0 +1,271 @@
+//! Chains that wait for their old signer to stop, until they begin.
+//!
+//! A member begins with the state that its own operator has approved, as soon as enough members to sign have the same word from theirs.
+//! The others follow those that sign, as they would in a state recovery. An approval is in memory only: an old one never comes back.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::{Mutex, Notify, watch};
+use tracing::info;
+
+use super::control_socket::ControlReply;
+use super::event::Event;
+use super::share_calls::{self, OtherMembers};
+use crate::custody::{Bytes, LastSigned};
+use crate::signing::{ChainSnapshot, Input, Starting};
+use crate::types::{ChainId, KeyId, MemberId, Threshold};
+use crate::watermark::{Record, Stored, Told};
+
+/// How often the others are asked while a chain waits.
+const LOOK_AGAIN: Duration = Duration::from_millis(250);
+
+/// How long a member may take to answer.
+const ANSWER: Duration = Duration::from_secs(1);
+
+/// How long the validators are kept waiting for members that have not followed yet. Such a one refuses every vote while it leads.
+const FOLLOWING: Duration = Duration::from_secs(3);
+
+/// What an operator asks of his own node.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum BeginRequest {
+    /// Which state have others approved, for a chain that waits here?
+    Show,
+    /// The old signer has stopped for good after this.
+    Approve(ChainId, LastSigned),
+    Withdraw,
+}
+
+/// How far a chain is with its begin.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Beginning {
+    pub chain: ChainId,
+    pub last: LastSigned,
+    /// The members that have approved this state, or sign already.
+    pub by: Vec<MemberId>,
+    /// So many sign together.
+    pub needed: u16,
+}
+
+/// Members of 0.2.0 and before refuse this.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub(super) enum BeginCall {
+    HasBegun(ChainId),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct BeginReply {
+    /// The state that its operator has approved.
+    approved: Option<LastSigned>,
+    /// Its record, if it signs for the chain.
+    signs: Option<Bytes>,
+}
+
+pub(super) struct BeginKeeper {
+    me: MemberId,
+    keys: BTreeMap<ChainId, KeyId>,
+    events: UnboundedSender<Event>,
+    /// `None` for a node alone.
+    others: Option<OtherMembers>,
+    /// Held until the engine has been told: a withdrawal comes before that, or too late.
+    approved: Mutex<BTreeMap<ChainId, LastSigned>>,
+    has_approval: Notify,
+    /// The chains whose validators are not dialled: they could take this signer instead of the old one.
+    pub(super) not_dialled: watch::Sender<BTreeSet<ChainId>>,
+}
+
+fn waits(chain: &ChainSnapshot) -> bool {
+    chain.record.as_ref().is_some_and(|record| record.elsewhere().is_some())
+}
+
+fn needed(chain: &ChainSnapshot) -> u16 {
+    chain.threshold.map_or(u16::MAX, Threshold::t)
+}
+
+/// Those that have approved this state, or sign already.
+fn in_favour(last: &LastSigned, replies: &BTreeMap<MemberId, BeginReply>) -> Vec<MemberId> {
+    let agrees = |it: &BeginReply| it.signs.is_some() || it.approved.as_ref() == Some(last);
+    replies.iter().filter(|(_, it)| agrees(it)).map(|(member, _)| *member).collect()
+}
+
+impl BeginKeeper {
+    pub(super) fn start<'s>(
+        me: MemberId,
+        chains: impl Iterator<Item = &'s Starting> + Clone,
+        events: &UnboundedSender<Event>,
+        others: Option<OtherMembers>,
+    ) -> Arc<Self> {
+        let waiting =
+            chains.clone().filter(|it| it.record.as_ref().is_some_and(Record::awaits_begin));
+        let waiting: BTreeSet<ChainId> = waiting.map(|it| it.key.chain.clone()).collect();
+        for chain in &waiting {
+            info!(%chain, "holds the key, and waits for `cosigner begin`: no validator of the chain is dialled");
+        }
+        let keeper = Arc::new(Self {
+            me,
+            keys: chains.map(|it| (it.key.chain.clone(), it.key.id)).collect(),
+            events: events.clone(),
+            others,
+            approved: Mutex::default(),
+            has_approval: Notify::new(),
+            not_dialled: watch::Sender::new(waiting),
+        });
+        tokio::spawn(Arc::clone(&keeper).run());
+        keeper
+    }
+
+    async fn run(self: Arc<Self>) {
+        let mut begun_at = BTreeMap::new();
+        loop {
+            let Ok(chains) = self.chains().await else {
+                tokio::time::sleep(LOOK_AGAIN).await;
+                continue;
+            };
+            for (chain, own) in &chains {
+                if waits(own) {
+                    self.look(chain, own).await;
+                } else if self.not_dialled.borrow().contains(chain) {
+                    let since = *begun_at.entry(chain.clone()).or_insert_with(Instant::now);
+                    let have_all =
+                        self.ask_holders(chain, own).await.values().all(|it| it.signs.is_some());
+                    if have_all || since.elapsed() >= FOLLOWING {
+                        info!(%chain, "the chain has begun: dialling its validators");
+                        self.not_dialled.send_modify(|all| drop(all.take(chain)));
+                    }
+                }
+            }
+            let is_open = chains.values().any(waits) || !self.not_dialled.borrow().is_empty();
+            tokio::select! {
+                () = self.has_approval.notified() => {}
+                () = tokio::time::sleep(LOOK_AGAIN), if is_open => {}
+            }
+        }
+    }
+
+    /// Begins a chain that waits, if the others are far enough.
+    async fn look(&self, chain: &ChainId, own: &ChainSnapshot) {
+        let replies = self.ask_holders(chain, own).await;
+        let approved = self.approved.lock().await;
+        let is_enough =
+            |last: &&LastSigned| in_favour(last, &replies).len() + 1 >= needed(own).into();
+        let input = match approved.get(chain).filter(is_enough) {
+            Some(last) => Input::Begin(chain.clone(), last.mark(chain)),
+            None => {
+                let told =
+                    replies.values().filter_map(|it| Stored::from_bytes(&it.signs.as_ref()?.0));
+                let told =
+                    told.filter(|it| it.chain == *chain && self.keys.get(chain) == Some(&it.key));
+                Input::Follow(chain.clone(), told.map(|it| Told::from(it.record)).collect())
+            }
+        };
+        // Nobody takes it if this node is stopping.
+        let _ = self.events.send(Event::Input(input));
+    }
+
+    pub(super) async fn answer(&self, BeginCall::HasBegun(chain): BeginCall) -> Option<BeginReply> {
+        let own = self.chains().await.ok()?.remove(&chain)?;
+        let approved = self.approved.lock().await.get(&chain).cloned();
+        let signs = !waits(&own) && own.unable.is_none();
+        let stored = Stored { key: *self.keys.get(&chain)?, chain, seq: 0, record: own.record? };
+        Some(BeginReply { approved, signs: stored.to_bytes().ok().filter(|_| signs).map(Bytes) })
+    }
+
+    pub(super) async fn request(&self, request: BeginRequest) -> ControlReply {
+        let reply = match request {
+            BeginRequest::Show => Ok(self.show().await),
+            BeginRequest::Approve(chain, last) => self.approve(chain, last).await,
+            BeginRequest::Withdraw => Ok(self.withdraw().await),
+        };
+        reply.unwrap_or_else(|why| ControlReply::Unfit { why })
+    }
+
+    /// The highest state that another member has approved, for the first chain that has one.
+    async fn show(&self) -> ControlReply {
+        for (chain, own) in self.chains().await.into_iter().flatten().filter(|(_, own)| waits(own))
+        {
+            let replies = self.ask_holders(&chain, &own).await;
+            let approved = replies.values().filter_map(|it| it.approved.clone());
+            if let Some(last) = approved.max_by_key(|last| last.hrs) {
+                let by = in_favour(&last, &replies);
+                return ControlReply::Beginning(Beginning {
+                    chain,
+                    last,
+                    by,
+                    needed: needed(&own),
+                });
+            }
+        }
+        ControlReply::Changed { changed: false }
+    }
+
+    async fn approve(&self, chain: ChainId, last: LastSigned) -> Result<ControlReply, String> {
+        let own = self.chains().await?.remove(&chain);
+        let own = own.ok_or_else(|| format!("this node does not serve chain {chain}"))?;
+        if !waits(&own) {
+            if own.watermark >= Some(last.hrs) {
+                return Ok(ControlReply::Changed { changed: false });
+            }
+            return Err(format!(
+                "chain {chain} has begun here already, below {}. If the old signer has signed since, stop it and all cosigners, and run \
+                 `cosigner state import` on each",
+                last.hrs
+            ));
+        }
+        let recorded = own.record.as_ref().filter(|it| !it.awaits_begin()).and_then(Record::hrs);
+        if let Some(recorded) = recorded.filter(|recorded| last.hrs < *recorded) {
+            return Err(format!(
+                "this member knows of a later signature than {}: {recorded}. Give the state of the signer that was used last, or \
+                 --state-height with a height that the chain has not reached",
+                last.hrs
+            ));
+        }
+        let mut by = in_favour(&last, &self.ask_holders(&chain, &own).await);
+        by.push(self.me);
+        by.sort_unstable();
+        info!(%chain, last = %last.hrs, "the state of the old signer is approved");
+        self.approved.lock().await.insert(chain.clone(), last.clone());
+        self.has_approval.notify_one();
+        Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))
+    }
+
+    /// Takes back what has not been carried out.
+    async fn withdraw(&self) -> ControlReply {
+        let mut approved = self.approved.lock().await;
+        let (before, chains) = (approved.len(), self.chains().await.unwrap_or_default());
+        approved.retain(|chain, _| chains.get(chain).is_some_and(|own| !waits(own)));
+        ControlReply::Changed { changed: approved.len() < before }
+    }
+
+    /// The chains of this node, if its disk is proven to be current (I8).
+    async fn chains(&self) -> Result<BTreeMap<ChainId, ChainSnapshot>, String> {
+        let snapshot = share_calls::status(&self.events).await?.snapshot;
+        match snapshot.recovery {
+            None => Ok(snapshot.chains),
+            Some(_) => Err("this node still asks the others what it has signed: `cosigner status` says whom it waits for".to_owned()),
+        }
+    }
+
+    /// What the other holders of a chain's key say that answer.
+    async fn ask_holders(
+        &self,
+        chain: &ChainId,
+        own: &ChainSnapshot,
+    ) -> BTreeMap<MemberId, BeginReply> {
+        let call = BeginCall::HasBegun(chain.clone());
+        let ask = async |member: MemberId| {
+            let reply: Option<BeginReply> =
+                self.others.as_ref()?.ask(member, &call, ANSWER).await.ok()?;
+            Some((member, reply?))
+        };
+        let holders = own.holders.iter().copied().filter(|member| *member != self.me);
+        join_all(holders.map(ask)).await.into_iter().flatten().collect()
+    }
+}

@@ -153,18 +153,15 @@ impl BeginKeeper {
     /// Begins a chain that waits, if the others are far enough.
     async fn look(&self, chain: &ChainId, own: &ChainSnapshot) {
         let replies = self.ask_holders(chain, own).await;
+        let told = replies.values().filter_map(|it| Stored::from_bytes(&it.signs.as_ref()?.0));
+        let told = told.filter(|it| it.chain == *chain && self.keys.get(chain) == Some(&it.key));
+        let told = told.map(|it| Told::from(it.record)).collect();
         let approved = self.approved.lock().await;
         let is_enough =
             |last: &&LastSigned| in_favour(last, &replies).len() + 1 >= needed(own).into();
         let input = match approved.get(chain).filter(is_enough) {
-            Some(last) => Input::Begin(chain.clone(), last.mark(chain)),
-            None => {
-                let told =
-                    replies.values().filter_map(|it| Stored::from_bytes(&it.signs.as_ref()?.0));
-                let told =
-                    told.filter(|it| it.chain == *chain && self.keys.get(chain) == Some(&it.key));
-                Input::Follow(chain.clone(), told.map(|it| Told::from(it.record)).collect())
-            }
+            Some(last) => Input::Begin(chain.clone(), last.mark(chain), told),
+            None => Input::Follow(chain.clone(), told),
         };
         // Nobody takes it if this node is stopping.
         let _ = self.events.send(Event::Input(input));

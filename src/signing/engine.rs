@@ -213,8 +213,8 @@ impl<R: TryCryptoRng> Engine<R> {
                 let record = cx.participant.take_over(&chain, records, lowest, wall);
                 cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
             }
-            Input::Begin(chain, last) => {
-                let record = cx.participant.begin(&chain, last, wall);
+            Input::Begin(chain, last, told) => {
+                let record = cx.participant.begin(&chain, last, &told, wall);
                 cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
             }
             Input::Follow(chain, told) => {

@@ -1,6 +1,7 @@
 //! Whole clusters of engines in one thread, with a network and disks that do what a test says.
 
 mod absent;
+mod begin;
 mod cheats;
 mod cheats_stop;
 mod cheats_walks;

@@ -143,11 +143,20 @@ impl Participant {
 
     /// The signer that had the key has stopped for good after `last`, as this member's own operator says. One record raises the
     /// watermark and lifts what has stopped the chain, so that no crash comes in between (I2). Returns the record to write.
-    pub fn begin(&mut self, chain: &ChainId, last: Mark, now: UnixMillis) -> Option<Record> {
+    ///
+    /// `told` has the records of those that have begun: their operators may have had a later state, and their disks can be lost.
+    pub fn begin(
+        &mut self,
+        chain: &ChainId,
+        last: Mark,
+        told: &[Told],
+        now: UnixMillis,
+    ) -> Option<Record> {
         // A disk that may be old does not know what else limits the key.
         self.state_current.as_ref()?;
         let state = self.chains.get_mut(chain).filter(|it| it.record.elsewhere().is_some())?;
-        let mark = highest([state.record.mark().cloned(), Some(last)])?;
+        let known = told.iter().map(|it| &it.record).chain([&state.record]);
+        let mark = highest(known.map(|it| it.mark().cloned()).chain([Some(last)]))?;
         state.record = Record::moved_in(mark, now).keeping_limits_of(&state.record);
         Some(state.record.clone())
     }

@@ -141,8 +141,8 @@ pub enum Input {
         /// The first generation of which this member still gives shares.
         lowest: u32,
     },
-    /// The old signer of a chain has stopped for good after this, as the operator of this member says.
-    Begin(ChainId, Mark),
+    /// The old signer of a chain has stopped for good after this, as the operator of this member says. Others have begun, with these records.
+    Begin(ChainId, Mark, Vec<Told>),
     /// Others sign for a chain that this member has left out, and have these records.
     Follow(ChainId, Vec<Told>),
     /// This member holds this of a chain that the process does not serve, and its file has this record.

@@ -3,6 +3,7 @@
 
 mod another_signer;
 mod approval;
+mod begin;
 mod clusters;
 mod fence;
 mod forget;
@@ -39,6 +40,7 @@ Usage: scripts/model COMMAND [OPTIONS]
   handover      a key is handed over to new shares; then without one condition after the other
   signer        another signer goes on with the key; then without one condition after the other
   approval      a change of members is approved on each; then without one condition after the other
+  begin         a key waits until its old signer has stopped; then without one condition after the other
 
   --only TEXT   those with TEXT in their name, such as '3-of-4', 'NoTag'
   --seconds N   for each cluster: 60 if absent, for `deep` 120, for `handover` and `signer` 240
@@ -52,7 +54,8 @@ No cluster may reach a state in which
   - nothing but faults can happen any more, and a member that runs is not proven, or nothing is
     signed though all were asked for the same.
 In `handover` each member that stays has to find enough signers, too; in `signer` nothing may be signed that the
-other one may sign; in `approval` no member may deal for what its operator does not want.
+other one may sign; in `approval` no member may deal for what its operator does not want; in `begin` no height may
+be signed by both the old signer and the cluster, and enough approvals have to let the cluster sign.
 Exits with 1 if that is not so, if a search could not finish, but for `deep`, or if a missing condition was not missed.
 conditions.toml says what keeps each condition in the code.
 
@@ -114,6 +117,7 @@ fn main() -> ExitCode {
                 handover::check(handover::quick(), options);
                 another_signer::check(options);
                 approval::check(options);
+                begin::check(options);
             }))
         }
         "deep" => check(&arguments, Part::Deep),
@@ -121,6 +125,7 @@ fn main() -> ExitCode {
         "handover" => small(&arguments, handover::run),
         "signer" => small(&arguments, another_signer::run),
         "approval" => small(&arguments, approval::run),
+        "begin" => small(&arguments, begin::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -134,8 +139,9 @@ fn main() -> ExitCode {
         list::is_complete("handover", handover::conditions()),
         list::is_complete("another-signer", another_signer::conditions()),
         list::is_complete("approval", approval::conditions()),
+        list::is_complete("begin", begin::conditions()),
     ];
-    let held = is_right && count > 0 && are_listed == [true; 4];
+    let held = is_right && count > 0 && are_listed == [true; 5];
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

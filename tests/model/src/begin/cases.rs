@@ -1,0 +1,63 @@
+//! The clusters that are searched, and where each condition is missed.
+
+use super::{Begin, CONTESTED, Condition, Fault};
+
+#[derive(Clone, Copy)]
+pub struct Case {
+    pub name: &'static str,
+    pub protocol: Begin,
+}
+
+const THREE: Begin = Begin {
+    threshold: 2,
+    members: 3,
+    has_liar: false,
+    highest: CONTESTED + 1,
+    restarts: 2,
+    fault: None,
+    without: None,
+};
+const FIVE: Begin = Begin { threshold: 3, members: 5, highest: CONTESTED, restarts: 1, ..THREE };
+const WITH_LIAR: Begin = Begin { threshold: 4, has_liar: true, ..FIVE };
+
+const RESTARTS: Case = Case { name: "2-of-3, restarts", protocol: THREE };
+const LOST: Case = with("2-of-3, a state is lost", THREE, Fault::Lost);
+const REPLACED: Case = with("2-of-3, one replaced", THREE, Fault::Replaced);
+const LIES: Case = Case { name: "4-of-5, one lies, a restart", protocol: WITH_LIAR };
+
+/// The fault takes the place of a restart.
+const fn with(name: &'static str, cluster: Begin, fault: Fault) -> Case {
+    Case { name, protocol: Begin { fault: Some(fault), restarts: cluster.restarts - 1, ..cluster } }
+}
+
+pub fn cases() -> Vec<Case> {
+    vec![
+        RESTARTS,
+        with("2-of-3, a disk goes back", THREE, Fault::Older),
+        LOST,
+        with("2-of-3, one joins", Begin { highest: CONTESTED, ..THREE }, Fault::Joins),
+        REPLACED,
+        Case { name: "3-of-5, a restart", protocol: FIVE },
+        with("3-of-5, a disk goes back", FIVE, Fault::Older),
+        with("3-of-5, a state is lost", FIVE, Fault::Lost),
+        with("3-of-5, one joins", FIVE, Fault::Joins),
+        with("3-of-5, one replaced", FIVE, Fault::Replaced),
+        LIES,
+        with("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
+        with("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost),
+        with("4-of-5, one lies, one joins", WITH_LIAR, Fault::Joins),
+        with("4-of-5, one lies, one replaced", WITH_LIAR, Fault::Replaced),
+    ]
+}
+
+/// Each condition, with a case that holds only with it.
+pub fn missed() -> Vec<(Condition, Case)> {
+    vec![
+        (Condition::OwnOperator, RESTARTS),
+        (Condition::EnoughMembers, LOST),
+        (Condition::MarksOfSigners, LOST),
+        (Condition::OneWrite, RESTARTS),
+        (Condition::FollowsEnough, LIES),
+        (Condition::JoinsWaiting, REPLACED),
+    ]
+}

@@ -57,6 +57,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let is_proven = is_current(home, &taken, chain, args.disk_is_never_restored)?;
     let stored = peek(&home.watermarks(), chain, &key.id());
     let record = stored.map_err(|error| refused(home, chain, error))?.record;
+    check_generation(home, &taken, chain, &record)?;
     let replicated = replicated(&taken, chain, key);
     let (hrs, signed) = exported(chain, key, &record, &replicated);
     let pair = signed.map(|it| (it.sign_bytes.as_slice(), it.signature.as_bytes()));
@@ -144,6 +145,23 @@ fn check_holder(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<(), 
         }
         _ => Ok(()),
     }
+}
+
+/// A member that has heard of later shares than its own does not learn what is signed with them.
+fn check_generation(
+    home: &Home,
+    taken: &TakenState,
+    chain: &ChainId,
+    record: &Record,
+) -> Result<(), Failure> {
+    if taken.state.is_none()
+        || home.cluster()?.keys().get(chain).is_none_or(|key| key.generation >= record.lowest())
+    {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "chain {chain}: other cosigners have later shares of the key, and this one does not learn what is signed with them: export from those"
+    )))
 }
 
 /// While its holders change, a member may not have heard yet what those before have signed.

@@ -144,9 +144,10 @@ pub fn load(home: &Home, overrides: &Overrides) -> Result<Loaded, LoadError> {
 }
 
 /// The same with settings that were read before.
-pub fn load_with(home: &Home, settings: Settings) -> Result<Loaded, LoadError> {
+pub fn load_with(home: &Home, mut settings: Settings) -> Result<Loaded, LoadError> {
     home.check_modes(settings.node.is_some())?;
     let lock = home.lock()?;
+    without_shares_that_have_gone(home, &mut settings)?;
     let (identity, needed) = (&settings.noise_identity, settings.uses_noise());
     let noise_identity = noise_identity::for_start(identity, home.root(), needed)?.map(Arc::new);
     let mut backends = Backends::default();
@@ -174,6 +175,20 @@ pub fn load_with(home: &Home, settings: Settings) -> Result<Loaded, LoadError> {
         None => None,
     };
     Ok(Loaded { home: home.clone(), settings, membership, chains, noise_identity, service, lock })
+}
+
+/// A member that leaves loses its shares one key after the other. In between the others need it for the rest.
+fn without_shares_that_have_gone(home: &Home, settings: &mut Settings) -> Result<(), LoadError> {
+    let Some(me) = settings.node.as_ref().map(|node| node.id) else { return Ok(()) };
+    let list = member_list(home, settings)?;
+    let has_gone = |chain: &ChainId| {
+        let split = list.keys().get(chain).filter(|key| key.threshold.is_some());
+        list.signers().contains(&me)
+            && split.is_some_and(|key| !key.verifying_shares.contains_key(&me))
+    };
+    settings.chains.retain(|chain| !has_gone(&chain.id));
+    settings.validators.retain(|validator| !has_gone(&validator.chain));
+    Ok(())
 }
 
 /// Checks what people write in a home that a node runs with: settings, member list, modes. Returns the list as a start would use it.

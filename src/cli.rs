@@ -7,6 +7,7 @@
 mod add_chain;
 mod address;
 mod begin;
+mod bring_key;
 mod certificate;
 mod change;
 mod check;

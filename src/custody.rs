@@ -25,7 +25,7 @@ mod last_signed;
 mod member;
 mod secret;
 
-pub use adopt::{Adoption, PublicShard, Shard};
+pub use adopt::{Adoption, Brought, Past, PublicShard, Shard};
 pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;

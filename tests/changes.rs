@@ -15,7 +15,7 @@ use crate::support::{disk, ports, wait};
 
 const PATIENCE: Duration = Duration::from_secs(120);
 
-fn started(shape: Shape) -> (Cluster, Asker) {
+pub fn started(shape: Shape) -> (Cluster, Asker) {
     let mut asker = Asker::listen();
     let mut cluster = Cluster::new(shape.validator_of_all(&asker.address()));
     asker.verify_with(cluster.public_key());
@@ -26,13 +26,13 @@ fn started(shape: Shape) -> (Cluster, Asker) {
 }
 
 #[track_caller]
-fn signs(asker: &mut Asker, height: i64) {
+pub fn signs(asker: &mut Asker, height: i64) {
     let ending = asker.ask(&Ask::new(Kind::Precommit, height, [1; 32]), PATIENCE);
     assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
 }
 
 /// Has one height after the other signed meanwhile. Returns the next one.
-fn while_voting(asker: &mut Asker, action: impl FnOnce()) -> i64 {
+pub fn while_voting(asker: &mut Asker, action: impl FnOnce()) -> i64 {
     struct Ends<'a>(&'a AtomicBool);
     impl Drop for Ends<'_> {
         fn drop(&mut self) {
@@ -58,7 +58,7 @@ fn while_voting(asker: &mut Asker, action: impl FnOnce()) -> i64 {
 }
 
 /// A command that is told this: its exit code, and all that it says.
-fn run(home: &Path, args: &[&str], typed: &str) -> (i32, String) {
+pub fn run(home: &Path, args: &[&str], typed: &str) -> (i32, String) {
     let mut command = command();
     command.args(args).arg("--home").arg(home).stdin(Stdio::piped()).stdout(Stdio::piped());
     let mut running = command.stderr(Stdio::piped()).spawn().unwrap();

@@ -1,7 +1,7 @@
 //! What is wrong is said by every member on every surface, and what the remedy says mends it. Each test looks at a healthy
 //! cluster, breaks something, reads the remedy, does that, and looks again.
 
-mod blocks;
+pub mod blocks;
 mod machines;
 mod members;
 
@@ -207,6 +207,7 @@ fn members_that_are_down_are_named_with_what_the_cluster_can_still_lose() {
     wait::until(PATIENCE, || day.cluster.log(1), is_logged);
     day.cluster.start(2);
     day.cluster.start(3);
+    day.cluster.wait_all_ready();
     day.is_well();
 }
 

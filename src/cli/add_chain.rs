@@ -1,4 +1,4 @@
-//! One more chain in homes that are there: for `split-key --join`, `init --join` and `share import`.
+//! One more chain in homes that are stopped: for `split-key --join`, `init --join` and `share import`.
 //!
 //! Everything is checked before a byte is written. Then, in this order: watermark, share, `cluster.toml`,
 //! `cosigner.toml`. With each step a home starts as before until the last one is done, and the same
@@ -8,14 +8,14 @@ mod home;
 mod lists;
 
 pub(super) use home::{Addition, Change, Floor, TakenHome};
-pub(super) use lists::extended;
+pub(super) use lists::{check_unused, extended};
 
 use std::collections::BTreeMap;
 use std::path::Path;
 
 use super::Failure;
 use super::provision::NewKey;
-use crate::config::render_cluster;
+use crate::config::{ConfigError, render_cluster};
 use crate::frost::SigningShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 use lists::{Joined, joined};
@@ -70,6 +70,13 @@ pub(super) fn has_already(place: &Path, chain: &ChainId) -> Failure {
          cosigners; on each, put the [[chain]] and [[validator]] tables back into cosigner.toml, and run `cosigner state import` with \
          the state file of that signer, or `cosigner state raise` with a height that the chain has not reached; then start them",
         place.display()
+    ))
+}
+
+pub(super) fn would_be_invalid(chain: &ChainId, why: &ConfigError) -> Failure {
+    Failure::usage(format!(
+        "cosigner.toml would be invalid with chain {chain} added at its end: {why}. Nothing has been changed. Correct that first \
+         (where the file has `validator = []`, remove that line)"
     ))
 }
 

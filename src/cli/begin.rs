@@ -1,7 +1,7 @@
 //! `begin`, and what `approve` does for it.
 
 use std::io::{self, IsTerminal as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::address::{chain_id, unknown_chain, which_chain};
 use super::running::ask;
@@ -46,7 +46,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
     /// A state file of the old signer, copied after it has stopped, or - for standard input; of several the highest counts
-    #[arg(long = "state-file", value_name = "FILE", group = "state")]
+    #[arg(long = "state-file", value_name = "FILE", num_args = 1.., group = "state")]
     state_files: Vec<PathBuf>,
     /// The program that wrote the files
     #[arg(long, value_name = "PROGRAM", default_value = "cometbft")]
@@ -69,10 +69,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 impl Args {
     fn mark(&self, chain: &ChainId, key: &PublicKey) -> Result<Mark, Failure> {
-        let read = |path: &PathBuf| {
-            let path = if path == "-" { Path::new("/dev/stdin") } else { path };
-            read_state_file(path, self.from.into(), chain, key, OTHERWISE)
-        };
+        let read = |path: &PathBuf| read_state_file(path, self.from.into(), chain, key, OTHERWISE);
         let in_files: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
         let given = self.state_height.map(|height| Record::floor(height, now()).mark().cloned());

@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 
 use super::Failure;
 use super::address::host_port;
+use super::bring_key::{NewChainKey, RunningMember};
 use super::provision::{
     ChainArgs, NewCluster, begin_step, check_alone, check_out, cosigners, stop_step, write_alone,
 };
@@ -19,7 +20,9 @@ use crate::cli::provision::{
     are_here, key_heading, member_lines, next_steps, on_each_machine, start_lines, write_members,
 };
 use crate::config::{HostPort, PublicKeyText};
+use crate::custody::Past;
 use crate::home::Home;
+use crate::node::Shard;
 use crate::ops::GET_KEY;
 use crate::types::Threshold;
 use key::Paths;
@@ -84,8 +87,8 @@ pub(super) struct Args {
     /// Make the members of a cluster without a key, which it gets later
     #[arg(long, group = "floor", conflicts_with_all = NOT_FOR_MEMBERS_ONLY)]
     members_only: bool,
-    /// The homes of all members of an existing cluster, stopped: adds the chain to them. After a failure run
-    /// the same command again: it continues where it stopped
+    /// The home of a member that runs: adds the chain, once this was run on every member. Or the homes of all members, stopped.
+    /// After a failure run the same command again
     #[arg(long, value_name = "HOME", num_args = 1.., conflicts_with = "out")]
     join: Vec<PathBuf>,
     /// Where the homes of a cluster are written [default: shares]
@@ -184,8 +187,14 @@ impl Args {
     }
 }
 
-/// `init --join`: one more whole key in the homes of a cluster, all at hand.
+/// `init --join`: one more whole key in a cluster.
 fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
+    if let [home] = args.join.as_slice() {
+        let home = Home::new(home);
+        if let Some(running) = RunningMember::of(&home)? {
+            return join_running(&home, &running, request);
+        }
+    }
     let mut warnings = Vec::new();
     let source = request.key.source(Paths::AsGiven)?;
     let homes = TakenHome::take_all(&args.join)?;
@@ -201,6 +210,28 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
     ]);
     let heading = key_heading(&key, true);
     Ok(format!("{heading}{home_lines}{steps}The other chains of these homes are as before.\n"))
+}
+
+fn join_running(
+    home: &Home,
+    running: &RunningMember<'_>,
+    request: KeyRequest<'_>,
+) -> Result<String, Failure> {
+    let mut warnings = Vec::new();
+    let key = request
+        .new_key(&plan::inside(home, &request.key.source(Paths::Absolute)?), &mut warnings)?;
+    super::warn(&warnings);
+    let (chain, public_key, tables) =
+        (&key.args.chain_id, &key.public_key, key.settings().render());
+    let shard = Shard::whole(chain, running.known.me, public_key, Past::of(&key.record));
+    let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: Some(&tables) };
+    let next = match running.bring(&new, shard)? {
+        Some(_) => "All members have the key. Where their states differ, the highest counts.\n",
+        None => {
+            "This node keeps that in memory until all members have named the key: run the same command on the others.\n"
+        }
+    };
+    Ok(key_heading(&key, true) + next)
 }
 
 /// `init --members-only`: the members of a cluster that has no key yet.

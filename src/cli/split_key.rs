@@ -36,10 +36,9 @@ use report::tolerance;
 /// learn nothing about the key. Every set of T is tested before anything is written. Existing files are
 /// never overwritten.
 ///
-/// --join and --members split the key of another chain among the members of an existing cluster. --join writes
-/// into their homes, if all of them are on this machine. --members writes a file for each member, encrypted with a
-/// passphrase, and `cosigner share import` adds it to that member's home. Import on one member after the other: then no
-/// other chain stops.
+/// --members splits the key of another chain among the members of an existing cluster: it writes a file for each, encrypted with a
+/// passphrase, for `cosigner share import` beside its running node. --join writes into their homes instead, if all of them are
+/// stopped and on this machine.
 ///
 /// Run it on a machine without a network, or on the validator. With --state-later the old signer goes on while the
 /// cosigners are set up, until `cosigner begin`.

@@ -17,8 +17,12 @@ pub enum Call {
     Look {
         chain: ChainId,
     },
-    /// Which shard of this chain's key have you, from a program that signed before?
+    /// Which shard of this chain's key have you, from your operator?
     Shard {
+        chain: ChainId,
+    },
+    /// Put the whole key of this chain into your list, if all members name it. Members of 0.2.0 and before do not know this.
+    ListWhole {
         chain: ChainId,
     },
     /// Check this, and deal if you are a dealer.

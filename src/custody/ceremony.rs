@@ -5,14 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use getrandom::SysRng;
 use sha2::{Digest as _, Sha256};
 
-use super::adopt::split_elsewhere;
+use super::adopt::{Past, split_elsewhere};
 use super::call::Proposal;
 use super::error::CustodyError;
 use super::holders::Holders;
 use super::secret::{Bytes, Secret};
 use crate::frost::dkg::{Dealing, DkgError, DkgFault, Plan, SharePart, Transcript};
 use crate::frost::{SigningShare, VerifyingKey, VerifyingShare};
-use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
+use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 
 pub(super) struct Ceremony {
     pub(super) run: Bytes,
@@ -24,8 +24,8 @@ pub(super) struct Ceremony {
     /// What this member deals; the parts are secret.
     dealt: Option<(Dealing, BTreeMap<MemberId, SharePart>)>,
     transcript: Option<Transcript>,
-    /// The last signature of a key that another program has split.
-    pub(super) last_signed: Option<Hrs>,
+    /// What was signed with a key that comes from outside.
+    pub(super) past: Past,
 }
 
 impl Ceremony {
@@ -66,9 +66,9 @@ impl Ceremony {
         let is_dealer = plan.dealers().contains(&me);
         let dealt = is_dealer.then(|| plan.deal(me, share, &mut SysRng)).transpose()?;
         let (run, generation) = (proposal.run.clone(), proposal.generation);
-        let last_signed = elsewhere.map(|(_, last_signed)| last_signed);
+        let past = elsewhere.map_or(Past::Nothing, |(_, past)| past);
         let transcript = None;
-        Ok(Self { run, me, chain, holders, generation, plan, dealt, transcript, last_signed })
+        Ok(Self { run, me, chain, holders, generation, plan, dealt, transcript, past })
     }
 
     /// What everybody may know of this member's dealing.

@@ -102,6 +102,11 @@ pub enum CustodyError {
     Later,
     #[error("this is the shard of member {of}, and this node is member {me}: import it there")]
     ShardOf { of: MemberId, me: MemberId },
+    #[error(
+        "another member has a key for this chain already, and this one has no share of it. If that one has imported its file while it was \
+         stopped, do the same on all others"
+    )]
+    ImportedWhileStopped,
     /// A shard has changed since the leader asked, or was forgotten in a restart.
     #[error("has not the shard that it had: import its shard again")]
     OtherShard,

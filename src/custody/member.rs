@@ -9,7 +9,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use futures_util::future::join_all;
 
-use super::adopt::KeptShard;
+use super::adopt::{Brought, KeptShard, Past};
 use super::call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 use super::ceremony::Ceremony;
 use super::error::CustodyError;
@@ -17,7 +17,7 @@ use super::holders::{Holders, Wish};
 use super::secret::Bytes;
 use crate::frost::SigningShare;
 use crate::frost::dkg::DkgError;
-use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
+use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 
 pub trait Peers: Send + Sync {
     /// Asks another member. An error says why there is no answer.
@@ -41,12 +41,12 @@ pub trait Vault: Send + Sync {
     ) -> impl Future<Output = Result<SigningShare, String>> + Send;
 
     /// Stores one more generation beside the others. When this returns it is durable, and this member
-    /// gives shares of it. If the key is new here, its watermark begins first, above `last_signed`.
+    /// gives shares of it. If the key is new here, its watermark begins first, above its `past`.
     fn hold(
         &self,
         key: ClusterKey,
         share: SigningShare,
-        last_signed: Option<Hrs>,
+        past: Past,
     ) -> impl Future<Output = Result<Generation, String>> + Send;
 
     /// Puts a generation in force, with this edition of the member list; never an earlier one than is in force. Returns
@@ -80,6 +80,18 @@ pub trait Vault: Send + Sync {
 
     /// Stores that nothing is unknown any more that was signed with shares which other members had.
     fn settle(&self, chain: &ChainId) -> impl Future<Output = Result<(), String>> + Send;
+
+    /// Keeps in mind what this member's operator has brought with a key, until that is stored.
+    fn keep(&self, _: &ChainId, _public_key: Bytes, _: Brought) {}
+
+    /// Puts a whole key into the member list, after its watermark. Returns what is left to do for the operator.
+    fn list_whole(
+        &self,
+        _: ClusterKey,
+        _: Past,
+    ) -> impl Future<Output = Result<Option<String>, String>> + Send {
+        ready(Err("keeps no whole keys".to_owned()))
+    }
 
     /// This member's settings of a chain that others may take over, as lines.
     fn settings(&self, _: &ChainId) -> impl Future<Output = Result<String, String>> + Send {
@@ -158,6 +170,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let answered = match call {
             Call::Look { chain } => self.holding(&chain).await.map(CallReply::Holds),
             Call::Shard { chain } => Ok(CallReply::Shard(self.public_shard(&chain))),
+            Call::ListWhole { chain } => self.list_whole(&chain).await.map(done),
             Call::Deal(proposal) => self.deal(&proposal).await.map(CallReply::Dealt),
             Call::Agree { run, dealings } => {
                 self.run(&run, |ceremony| ceremony.agree(&dealings)).map(CallReply::Agreed)
@@ -294,7 +307,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         Ok(())
     }
 
-    /// Its share in force, or its shard of a key that another program has split.
+    /// Its share in force, or its shard of a key that comes from outside.
     async fn share_to_deal(
         &self,
         chain: &ChainId,
@@ -382,13 +395,13 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let (chain, holders) =
             self.run(run, |ceremony| Ok((ceremony.chain.clone(), ceremony.holders.clone())))?;
         self.check_settled(&chain, &holders).await?;
-        let (last_signed, (key, share)) = self.run(run, |ceremony| {
+        let (past, (key, share)) = self.run(run, |ceremony| {
             if dealers.contains(&self.me) {
                 parts.insert(self.me, ceremony.part(self.me, &transcript)?);
             }
-            Ok((ceremony.last_signed, ceremony.finish(&parts)?))
+            Ok((ceremony.past, ceremony.finish(&parts)?))
         })?;
-        self.vault.hold(key, share, last_signed).await.map_err(CustodyError::Vault)
+        self.vault.hold(key, share, past).await.map_err(CustodyError::Vault)
     }
 
     /// Only what all its holders hold, and never an earlier generation.

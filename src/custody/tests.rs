@@ -13,10 +13,11 @@ use super::{
     Bytes, Call, CallReply, CustodyError, Generation, Local, Member, Peers, Proposal, SplitKey,
     Vault, Wish,
 };
+use crate::custody::Past;
 use crate::frost::deal::deal;
 use crate::frost::{SigningShare, combine};
 use crate::signing::tests::TestRng;
-use crate::types::{self, CertificatePin, ChainId, Cluster, ClusterKey, Hrs, MemberId, Threshold};
+use crate::types::{self, CertificatePin, ChainId, Cluster, ClusterKey, MemberId, Threshold};
 
 type Process = Member<Net, Disk>;
 
@@ -52,7 +53,7 @@ struct Kept {
     /// Its disk may have gone back.
     is_unproven: bool,
     /// Where the watermark of a key begins that has signed elsewhere.
-    begins_above: Option<Hrs>,
+    begins_above: Option<Past>,
 }
 
 struct Net(MemberId, Weak<World>);
@@ -331,10 +332,10 @@ impl Vault for Disk {
         &self,
         key: ClusterKey,
         share: SigningShare,
-        last_signed: Option<Hrs>,
+        past: Past,
     ) -> Result<Generation, String> {
         self.with(|kept| {
-            kept.begins_above = kept.begins_above.max(last_signed);
+            kept.begins_above = kept.begins_above.max(Some(past));
             let next = signers(&key);
             let meets = |(held, _): &(ClusterKey, _)| {
                 let held = signers(held);

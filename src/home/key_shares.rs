@@ -14,11 +14,10 @@ use crate::frost::SigningShare;
 use crate::fs::{read_text, replace, sync};
 use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, KeystoreError, StoredKeys};
 use crate::types::{
-    ChainId, Cluster, ClusterKey, Hrs, KeyId, MemberId, Threshold, UnixMillis, always_meet,
+    ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, always_meet,
 };
 use crate::watermark::{
-    Elsewhere, Fault, Mark, Record, Stored, Told, WatermarkFile, file_name, merge, merge_records,
-    peek,
+    Elsewhere, Fault, Record, Stored, Told, WatermarkFile, file_name, merge, merge_records, peek,
 };
 
 /// The shares of a chain's key: that in force, its place in the member list, and all generations where there are several.
@@ -147,19 +146,19 @@ impl KeyShares<'_> {
         Ok(std::iter::once(held.share).chain(all).find(is_it))
     }
 
-    /// Stores a share of one more generation beside the others. Of a key that is new here, the watermark comes first:
-    /// nothing up to `last_signed` is signed with it.
+    /// Stores a share of one more generation beside the others. Of a key that is new here, the watermark comes first, and is
+    /// at least `first`.
     pub fn hold(
         &self,
         key: ClusterKey,
         share: &SigningShare,
-        last_signed: Option<Hrs>,
+        first: &Record,
         now: UnixMillis,
     ) -> Result<Generation, String> {
         let (cluster, chain) = (self.home.cluster().map_err(text)?, key.chain.clone());
         if !cluster.keys().contains_key(&chain) {
             self.check_return(&cluster, &key)?;
-            self.begin_watermark(&key, last_signed, now)?;
+            self.begin_watermark(&key, first, now)?;
         }
         // I1: of all generations of which this member gives shares, two signing sets must have a member in common.
         let known = self.known(&cluster, &chain)?.held.into_values();
@@ -180,6 +179,53 @@ impl KeyShares<'_> {
         let next = cluster.with_key(key).map_err(text)?;
         self.keystore.hold(&cluster, &next, &chain, share).map_err(text)?;
         generation_of(&next, &chain).ok_or_else(|| none(&chain))
+    }
+
+    /// Puts a whole key into the member list, after its watermark, and then its `tables` into `cosigner.toml`. Returns why these could not
+    /// be written.
+    pub fn list_whole(
+        &self,
+        key: ClusterKey,
+        first: &Record,
+        tables: Option<&str>,
+        now: UnixMillis,
+    ) -> Result<Option<String>, String> {
+        let (cluster, chain) = (self.home.cluster().map_err(text)?, key.chain.clone());
+        match cluster.keys().get(&chain) {
+            Some(listed) if *listed == key => {}
+            Some(_) => return Err(format!("has another key for chain {chain}")),
+            None => {
+                self.check_whole(&cluster, &key)?;
+                self.begin_watermark(&key, first, now)?;
+                let list = render_cluster(&cluster.with_key(key).map_err(text)?);
+                replace(&self.home.cluster_toml(), list.as_bytes()).map_err(text)?;
+            }
+        }
+        let tables = tables.ok_or_else(|| "has not been told where the key is".to_owned());
+        Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
+    }
+
+    /// I6: a split key does not become a whole one with fewer approvals, and one that has left the list does not come back for other
+    /// members. I7: all members approve its use.
+    fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
+        let ClusterKey { chain, public_key, .. } = key;
+        let stored = recorded(self.home, chain, &public_key.id())?;
+        let has_left =
+            stored.is_some_and(|it| it.record.elsewhere().is_some() && !it.record.awaits_begin());
+        if self.keystore.knows(chain, public_key).map_err(text)?
+            || (has_left && cluster.name().is_some())
+        {
+            return Err(format!(
+                "this key of chain {chain} was split in this cluster, or has left its list before the members changed: make a new cluster for it"
+            ));
+        }
+        if !cluster.signers().iter().eq(cluster.members().keys()) {
+            return Err(
+                "a member of the list has no share of the other keys: finish that change first"
+                    .to_owned(),
+            );
+        }
+        Ok(())
     }
 
     /// I1: a key that has left the list comes back only for the same members, and never with an earlier generation. Backups of its
@@ -204,6 +250,7 @@ impl KeyShares<'_> {
         key: ClusterKey,
         generation: Generation,
         serial: u64,
+        tables: Option<&str>,
     ) -> Result<Option<String>, String> {
         let (cluster, chain) = (self.home.cluster().map_err(text)?, &key.chain.clone());
         if generation_of(&cluster, chain) > Some(generation) {
@@ -233,13 +280,13 @@ impl KeyShares<'_> {
             return Ok(None);
         }
         // Those who held the key have taken its chain out: another signer may have it.
-        let is_out = |stored: Stored| stored.record.elsewhere().is_some();
+        let is_out = |Stored { record, .. }| record.elsewhere().is_some() && !record.awaits_begin();
         if cluster.keys().contains_key(chain)
             && recorded(self.home, chain, &key_id)?.is_some_and(is_out)
         {
             return Ok(None);
         }
-        Ok(self.serve_from_next_start(chain).err())
+        Ok(self.serve_from_next_start(chain, tables).err())
     }
 
     /// Wipes the shares of all generations before the one in force, which must be this one.
@@ -299,25 +346,24 @@ impl KeyShares<'_> {
         self.keystore.set_unsettled(chain, None).map_err(text)
     }
 
-    /// Nothing up to `last_signed` is signed. A watermark that is there is only raised (I2).
+    /// A watermark that is there is only raised (I2).
     fn begin_watermark(
         &self,
         listed: &ClusterKey,
-        last_signed: Option<Hrs>,
+        first: &Record,
         now: UnixMillis,
     ) -> Result<(), String> {
         let (chain, key) = (&listed.chain, listed.public_key.id());
-        let own = recorded(self.home, chain, &key)?.map(|stored| stored.record);
-        let mark = last_signed.map(Mark::bytes_unknown);
-        // Nobody has taken out a key that gets its first shares: this member has only heard of it before it had it.
-        let is_left_out = listed.generation == 1
-            && own.as_ref().is_some_and(|own| own.elsewhere() == Some(Elsewhere::LeftOut));
-        let own = own.map(|own| if is_left_out { own.with_elsewhere(None) } else { own });
-        let merged = merge(own.as_ref(), [mark.as_ref()], now);
-        let Some(record) = merged.or_else(|| own.clone().filter(|_| is_left_out)) else {
-            return Ok(());
+        let Some(Stored { record: own, .. }) = recorded(self.home, chain, &key)? else {
+            return self.write_watermark(chain, &key, true, first);
         };
-        self.write_watermark(chain, &key, own.is_none(), &record)
+        // Nobody has taken out a key that gets its first shares: this member has only heard of it before it had it. But a state from
+        // before what it has heard is not the last one.
+        let is_left_out = listed.generation == 1 && own.elsewhere() == Some(Elsewhere::LeftOut);
+        let kept = own.elsewhere().filter(|_| !is_left_out || first.hrs() < own.hrs());
+        let merged = merge(Some(&own), [first.mark()], now).unwrap_or_else(|| own.clone());
+        let record = merged.with_elsewhere(kept.or(first.elsewhere()));
+        if record == own { Ok(()) } else { self.write_watermark(chain, &key, false, &record) }
     }
 
     fn write_watermark(
@@ -335,7 +381,7 @@ impl KeyShares<'_> {
         file.write(record).map(drop).map_err(text)
     }
 
-    fn serve_from_next_start(&self, chain: &ChainId) -> Result<(), String> {
+    fn serve_from_next_start(&self, chain: &ChainId, tables: Option<&str>) -> Result<(), String> {
         let settings = self.home.settings(&Overrides::default()).map_err(text)?;
         if settings.chains.iter().any(|known| known.id == *chain) {
             return Ok(());
@@ -348,7 +394,7 @@ impl KeyShares<'_> {
             validators: Vec::new(),
         };
         let path = self.home.cosigner_toml();
-        let all = with_tables(&read_text(&path).map_err(text)?, &chain.render());
+        let all = with_tables(&read_text(&path).map_err(text)?, tables.unwrap_or(&chain.render()));
         Settings::parse(&all, &path, self.home.root()).map_err(text)?;
         replace(&path, all.as_bytes()).map_err(text)
     }

@@ -16,7 +16,9 @@ use super::control_socket::line::{ControlReply, ControlRequest, MadeShares};
 use super::event::{EngineStatus, Event};
 use super::share_calls::{self, OtherMembers, STOPPING};
 use super::unserved_key::unserved_key;
-use crate::custody::{Adoption, Bytes, CustodyError, Generation, Local, Member, Vault, Wish};
+use crate::custody::{
+    Adoption, Brought, Bytes, CustodyError, Generation, Local, Member, Past, Vault, Wish,
+};
 use crate::frost::SigningShare;
 use crate::home::{
     HeldGeneration, KeyShares, KnownShares, MemberChange, PresentShares, RunningHome, generation_of,
@@ -24,7 +26,7 @@ use crate::home::{
 use crate::privval::Dialect;
 use crate::protocol::KnownSigners;
 use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
-use crate::types::{ChainId, Cluster, ClusterKey, Hrs, MemberId};
+use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
 
 /// A renewal needs no operator's consent, unless a member knows other holders than the rest.
@@ -49,6 +51,8 @@ pub(super) struct HomeVault {
     events: UnboundedSender<Event>,
     /// Held while the home is used: one at a time.
     known: Arc<Mutex<Known>>,
+    /// What the operator has brought with keys, by chain and public key.
+    brought: Arc<Mutex<BTreeMap<ChainId, (Bytes, Brought)>>>,
 }
 
 /// Of which generations there are shares, as it was read last.
@@ -167,10 +171,10 @@ impl Vault for HomeVault {
         &self,
         key: ClusterKey,
         share: SigningShare,
-        last_signed: Option<Hrs>,
+        past: Past,
     ) -> Result<Generation, String> {
-        let chain = key.chain.clone();
-        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, last_signed, wall());
+        let (chain, first) = (key.chain.clone(), self.first_record(&key, past));
+        let hold = move |shares: &KeyShares<'_>| shares.hold(key, &share, &first, wall());
         self.change(&chain, hold).await
     }
 
@@ -180,12 +184,11 @@ impl Vault for HomeVault {
         generation: Generation,
         serial: u64,
     ) -> Result<Option<String>, String> {
-        let chain = &key.chain.clone();
-        let put = move |shares: &KeyShares<'_>| shares.put_in_force(key, generation, serial);
-        let left = self.change(chain, put).await?.map(|why| {
-            warn!(%chain, why, "cosigner.toml does not have the new chain: add its [[chain]] by hand");
-            format!("its cosigner.toml does not have the chain, so add its [[chain]] there by hand: {why}")
-        });
+        let (chain, tables) = (&key.chain.clone(), self.brought(&key).map(|it| it.tables));
+        let put = move |shares: &KeyShares<'_>| {
+            shares.put_in_force(key, generation, serial, tables.as_deref())
+        };
+        let left = self.change(chain, put).await?.map(|why| not_in_settings(chain, &why));
         info!(%chain, generation = generation.number, "new shares of the key are in force");
         Ok(left)
     }
@@ -253,6 +256,26 @@ impl Vault for HomeVault {
         self.written(chain, lowest).await.map(drop)
     }
 
+    fn keep(&self, chain: &ChainId, public_key: Bytes, brought: Brought) {
+        self.brought
+            .lock()
+            .unwrap_or_else(PoisonError::into_inner)
+            .insert(chain.clone(), (public_key, brought));
+    }
+
+    async fn list_whole(&self, key: ClusterKey, past: Past) -> Result<Option<String>, String> {
+        let (chain, first) = (&key.chain.clone(), self.first_record(&key, past));
+        if self.serves(chain) {
+            return Ok(None);
+        }
+        let tables = self.brought(&key).map(|it| it.tables);
+        let list =
+            move |shares: &KeyShares<'_>| shares.list_whole(key, &first, tables.as_deref(), wall());
+        let left = self.change(chain, list).await?.map(|why| not_in_settings(chain, &why));
+        info!(%chain, "the whole key is in the member list");
+        Ok(left)
+    }
+
     async fn settings(&self, chain: &ChainId) -> Result<String, String> {
         let chain = chain.clone();
         self.blocking(move |home, _| home.settings_of(&chain)).await
@@ -280,11 +303,21 @@ impl HomeVault {
         dialects: BTreeMap<ChainId, Dialect>,
         events: UnboundedSender<Event>,
     ) -> Self {
-        Self { home, me, dialects, events, known: Arc::default() }
+        Self { home, me, dialects, events, known: Arc::default(), brought: Arc::default() }
     }
 
     fn serves(&self, chain: &ChainId) -> bool {
         self.dialects.contains_key(chain)
+    }
+
+    fn brought(&self, key: &ClusterKey) -> Option<Brought> {
+        let all = self.brought.lock().unwrap_or_else(PoisonError::into_inner);
+        let (public_key, brought) = all.get(&key.chain)?;
+        (public_key.0 == key.public_key.as_bytes()).then(|| brought.clone())
+    }
+
+    fn first_record(&self, key: &ClusterKey, past: Past) -> Record {
+        past.record(self.brought(key).and_then(|it| Some(it.last?.mark(&key.chain))), wall())
     }
 
     /// Members join or leave. Returns the list as this member uses it from now on.
@@ -411,6 +444,11 @@ impl HomeVault {
         });
         done.await.map_err(text)?
     }
+}
+
+fn not_in_settings(chain: &ChainId, why: &str) -> String {
+    warn!(%chain, why, "cosigner.toml does not have the new chain: add its [[chain]] by hand");
+    format!("its cosigner.toml does not have the chain, so add its [[chain]] there by hand: {why}")
 }
 
 /// What the engine tells others of a chain that it does not serve.

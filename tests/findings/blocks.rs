@@ -13,16 +13,16 @@ use crate::support::wait;
 
 /// What a node's RPC knows, and was asked.
 #[derive(Default)]
-struct Chain {
+pub struct Chain {
     /// A letter for each height from 1: commit, nil, absent, not in the set (`-`).
-    letters: String,
+    pub letters: String,
     /// Takes connections, and never answers.
     hangs: bool,
     commits_asked: Vec<usize>,
 }
 
 /// Serves a chain on loopback until the tests end. Returns its URL.
-fn serve(chain: &Arc<Mutex<Chain>>, address: String) -> String {
+pub fn serve(chain: &Arc<Mutex<Chain>>, address: String) -> String {
     let (listener, chain) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::clone(chain));
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
@@ -62,7 +62,7 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
         b'n' => json!({ "block_id_flag": 3, "validator_address": address }),
         _ => json!({ "block_id_flag": 1, "validator_address": "" }),
     };
-    json!({ "canonical": height < latest, "signed_header": { "commit": { "signatures": [own] } } })
+    json!({ "canonical": height < latest, "signed_header": { "commit": { "round": 0, "signatures": [own] } } })
 }
 
 /// All members have `rpc`, and the first block is there.

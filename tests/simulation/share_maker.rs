@@ -6,7 +6,7 @@ use std::sync::Arc;
 use cosigner::custody::{Bytes, Call, CallReply, Generation, Local, Member, Peers, Vault};
 use cosigner::frost::SigningShare;
 use cosigner::signing::{Input, Snapshot};
-use cosigner::types::{ChainId, ClusterKey, Hrs, MemberId, UnixMillis};
+use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
 
 use super::home::Home;
@@ -123,7 +123,7 @@ impl Vault for HomeVault {
         &self,
         key: ClusterKey,
         share: SigningShare,
-        _: Option<Hrs>,
+        _: cosigner::custody::Past,
     ) -> Result<Generation, String> {
         self.change(move |home| home.keys.hold(key, &share)).await
     }

@@ -21,6 +21,12 @@ pub fn write_throwaway(path: &Path) -> [u8; 32] {
     write_throwaway_of(Algorithm::Ed25519, path).as_bytes().try_into().unwrap()
 }
 
+/// The same, and returns its seed.
+pub fn write_with_seed(path: &Path) -> [u8; 32] {
+    write_throwaway(path);
+    cosigner::backend::KeyFile::parse(&std::fs::read(path).unwrap()).map(|file| *file.seed).unwrap()
+}
+
 /// The same of any algorithm.
 pub fn write_throwaway_of(algorithm: Algorithm, path: &Path) -> PublicKey {
     let mut seed = [0; 32];

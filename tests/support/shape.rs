@@ -70,6 +70,10 @@ pub struct Shape {
 
 impl Shape {
     /// Whether there are others to ask.
+    pub fn is_split(&self) -> bool {
+        matches!(self.mode, Mode::Threshold(_))
+    }
+
     pub fn is_cluster(&self) -> bool {
         self.members > 1 || matches!(self.mode, Mode::Threshold(_))
     }
@@ -160,6 +164,12 @@ impl Shape {
     /// Begins elsewhere than with `--never-signed`.
     pub fn begin(mut self, flag: &str, value: impl ToString) -> Self {
         self.begin = vec![flag.into(), value.to_string()];
+        self
+    }
+
+    /// The old signer still signs.
+    pub fn state_later(mut self) -> Self {
+        self.begin = vec!["--state-later".into()];
         self
     }
 

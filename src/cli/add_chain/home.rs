@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use super::lists::{check_free, takes_over};
+use super::lists::{check_unused, takes_over};
 use crate::cli::state::TAKEN_BACK;
 use crate::cli::{Failure, note};
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
@@ -150,7 +150,13 @@ impl TakenHome {
         let Some(listed) = list_in_force.keys().get(chain) else {
             return Err(self.other_cluster());
         };
-        check_free(self, chain, &listed.public_key)?;
+        check_unused(
+            self.root(),
+            &self.list,
+            |chain| self.serves(chain),
+            chain,
+            &listed.public_key,
+        )?;
         let key = listed.public_key.id();
         let is_whole = listed.threshold.is_none();
         let has_share = self.keystore.keys(list_in_force, [chain]).is_ok();
@@ -238,12 +244,7 @@ impl TakenHome {
         }
         let text = with_tables(&self.settings_text, tables);
         let file = self.home.cosigner_toml();
-        let refused = |why: ConfigError| {
-            Failure::usage(format!(
-                "cosigner.toml would be invalid with chain {chain} added at its end: {why}. Nothing has been changed. Correct that first \
-                 (where the file has `validator = []`, remove that line)"
-            ))
-        };
+        let refused = |why: ConfigError| super::would_be_invalid(chain, &why);
         let settings = Settings::parse(&text, &file, self.root()).map_err(refused)?;
         settings.check_against(list, &file).map_err(refused)?;
         Ok(Some(text))

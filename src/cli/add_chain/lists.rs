@@ -1,6 +1,7 @@
 //! Member lists: the next edition, and whether homes and lists belong together.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 
 use super::{TakenHome, has_already};
 use crate::backend::ConsensusKeys;
@@ -27,12 +28,14 @@ pub(in crate::cli) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluste
 
 /// Refuses a key that this home uses for another chain, and another key for a chain that it serves. Chains that were
 /// taken out of `cosigner.toml` do not count.
-pub(super) fn check_free(
-    home: &TakenHome,
+pub(in crate::cli) fn check_unused(
+    home: &Path,
+    list: &Cluster,
+    serves: impl Fn(&ChainId) -> bool,
     chain: &ChainId,
     key: &PublicKey,
 ) -> Result<(), Failure> {
-    let served = home.list.keys().iter().filter(|(listed, _)| home.serves(listed));
+    let served = list.keys().iter().filter(|(listed, _)| serves(listed));
     let (own, others): (Vec<_>, Vec<_>) = served.partition(|(listed, _)| *listed == chain);
     if own.iter().any(|(_, listed)| listed.public_key != *key) {
         return Err(serves_otherwise(home, chain));
@@ -44,17 +47,17 @@ pub(super) fn check_free(
             "{}: this key is that of chain {known}, which this home serves: each chain has a key of its own, or one chain's \
              signer could be used against the other. If {known} has ended, and its validators go on under another chain id, take \
              its [[chain]] and [[validator]]s out of cosigner.toml of every member first",
-            home.root().display()
+            home.display()
         ))),
         None => Ok(()),
     }
 }
 
-fn serves_otherwise(home: &TakenHome, chain: &ChainId) -> Failure {
+fn serves_otherwise(home: &Path, chain: &ChainId) -> Failure {
     Failure::refused(format!(
         "{} serves chain {chain} with another key or threshold. If the validator has a new key, take [[chain]] and \
          [[validator]]s of {chain} out of cosigner.toml of every member first; the shares of the old key are kept",
-        home.root().display()
+        home.display()
     ))
 }
 
@@ -103,7 +106,7 @@ pub(super) fn joined<'h>(
     let listed = newest.list.keys().get(chain);
     let Some(key) = listed.filter(|key| fits(key)) else {
         if let Some(home) = homes.iter().find(|home| listed.is_some() && home.serves(chain)) {
-            return Err(serves_otherwise(home, chain));
+            return Err(serves_otherwise(home.root(), chain));
         }
         return match homes.iter().find(|home| home.list != newest.list) {
             Some(_) if listed.is_some() => Err(Failure::refused(format!(

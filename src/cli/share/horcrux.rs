@@ -10,17 +10,19 @@ use zeroize::Zeroizing;
 use super::write;
 use crate::cli::Failure;
 use crate::cli::address::describe;
+use crate::cli::bring_key::{KEPT, NewChainKey, RunningMember};
 use crate::cli::keygen::next_steps;
-use crate::cli::reshare::{follow, key, show};
-use crate::cli::state::{now, read_state_file, signed_elsewhere, words};
+use crate::cli::reshare::show;
+use crate::cli::state::{now, read_state_file, signed_elsewhere};
 use crate::config::Bech32Prefix;
+use crate::custody::Past;
 use crate::frost::SigningShare;
 use crate::fs::read_text;
 use crate::home::Home;
 use crate::keystore::HeldShare;
-use crate::node::{ControlRequest, Shard};
-use crate::types::{ChainId, ClusterKey, Height, Hrs, MemberId, PublicKey};
-use crate::watermark::{Dialect, Mark, Record, highest, peek};
+use crate::node::Shard;
+use crate::types::{ChainId, ClusterKey, MemberId, PublicKey};
+use crate::watermark::{Dialect, Mark, Record, highest};
 
 /// A program whose shards are shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -50,74 +52,47 @@ pub(super) struct Import<'a> {
     pub(super) chain: &'a ChainId,
     pub(super) threshold: u16,
     pub(super) state_files: &'a [PathBuf],
-    pub(super) state_height: Option<Height>,
+    /// What the operator says instead of files.
+    pub(super) given: Option<Record>,
 }
 
 impl Import<'_> {
     pub(super) fn run(&self, home: &Home) -> Result<(), Failure> {
         let (member, public_key, share) = read(self.file)?;
-        let last_signed = self.last_signed(&public_key)?;
-        self.check_covered(home, &public_key, last_signed)?;
-        let (chain, t) = (self.chain, self.threshold);
-        let shard = Shard::new(chain, member, t, &public_key, &share, last_signed);
-        let after_failure = "Nothing signs with this key meanwhile, if Horcrux is stopped; run the same command again when \
-             that is solved";
-        let made = follow(home, &ControlRequest::AdoptShard(shard), after_failure)?;
-        let mut text = String::new();
-        if made.is_empty() {
-            text.push_str(
-                "This node keeps its shard until all members have theirs: the import on the last one makes the shares.\n\
-                 It keeps it in memory: after a restart or reload, import it again.\n",
-            );
-        }
-        for made in made {
-            text.push_str(&show(&made));
-            text.push_str(&describe(&key(&made)?, &Bech32Prefix::default()));
-            text.push_str(&next_steps(&made.chain));
-            text.push_str(
-                "Then destroy the shards of Horcrux and their backups: enough of them still are the key.\n",
-            );
-        }
-        crate::cli::print(&text)
+        let (chain, first) = (self.chain, self.first_record(&public_key)?);
+        let shard = Shard::new(
+            chain,
+            member,
+            self.threshold,
+            &public_key,
+            &share,
+            first.as_ref().map(Past::of),
+        );
+        let running = RunningMember::of(home)?;
+        let running = running.ok_or_else(|| {
+            Failure::failed(
+                "no node of a cluster runs with this home: start it, and import the shard then",
+            )
+        })?;
+        let new =
+            NewChainKey { chain, public_key: &public_key, first: first.as_ref(), tables: None };
+        let Some(made) = running.bring(&new, shard)? else { return crate::cli::print(KEPT) };
+        crate::cli::print(&format!(
+            "{}{}{}Then destroy the shards of Horcrux and their backups: enough of them still are the key.\n",
+            show(&made),
+            describe(&public_key, &Bech32Prefix::default()),
+            next_steps(&made.chain)
+        ))
     }
 
-    /// A key that this cluster has already keeps its watermark: a higher state would be lost.
-    fn check_covered(
-        &self,
-        home: &Home,
-        key: &PublicKey,
-        last_signed: Option<Hrs>,
-    ) -> Result<(), Failure> {
-        let chain = self.chain;
-        let cluster = home.cluster()?;
-        if cluster.keys().get(chain).is_none_or(|listed| listed.public_key != *key) {
-            return Ok(());
-        }
-        let recorded = peek(&home.watermarks(), chain, &key.id())?.record;
-        if last_signed <= recorded.hrs() && recorded.elsewhere().is_none() {
-            return Ok(());
-        }
-        Err(Failure::refused(format!(
-            "this cluster has the key of chain {chain} already, and Horcrux has signed with it since: {}, {}. Stop Horcrux for good, \
-             and all cosigners. On each of them run `cosigner state import --from horcrux --chain-id {chain}` with the state files of \
-             all cosigners of Horcrux, or `cosigner state raise` with a height that the chain has not reached, and put the [[chain]] \
-             and [[validator]] tables back into cosigner.toml if they are missing. Then start them. Nothing was changed",
-            words(last_signed),
-            words(recorded.hrs()),
-        )))
-    }
-
-    /// The highest height, round and step that Horcrux may have signed. `None` if its files know of none.
-    fn last_signed(&self, key: &PublicKey) -> Result<Option<Hrs>, Failure> {
-        if let Some(height) = self.state_height {
-            return Ok(Record::floor(height, now()).hrs());
-        }
+    /// The highest that Horcrux may have signed. `None` if its files know of nothing.
+    fn first_record(&self, key: &PublicKey) -> Result<Option<Record>, Failure> {
         let otherwise = "--state-height H does without the files: give a height that the chain has not reached, some blocks above its latest one";
         let read =
             |path: &PathBuf| read_state_file(path, Dialect::Horcrux, self.chain, key, otherwise);
         let marks: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-        Ok(highest(marks).as_ref().map(Mark::hrs))
+        Ok(self.given.clone().or_else(|| Some(Record::at_mark(highest(marks)?, now()))))
     }
 }
 

@@ -9,33 +9,34 @@ use super::{PassphraseArgs, refused};
 use crate::cli::Failure;
 use crate::cli::add_chain::{Addition, Floor, TakenHome, has_already, write_all};
 use crate::cli::address::chain_id;
+use crate::cli::bring_key::{KEPT, NewChainKey, RunningMember};
+use crate::cli::reshare::show;
 use crate::cli::state::{height, now, words};
 use crate::config::parse_cluster;
+use crate::custody::Past;
 use crate::frost::SigningShare;
-use crate::home::Home;
-use crate::keystore::{LONGEST_SHARE_FILE, ShareHead, open_share, read_head};
-use crate::types::{ChainId, Height, KeyId};
+use crate::home::{Home, KnownMembers};
+use crate::keystore::{LONGEST_SHARE_FILE, ShareContent, ShareHead, open_share, read_head};
+use crate::node::Shard;
+use crate::types::{ChainId, Cluster, ClusterKey, Height, KeyId, MemberId};
 use crate::watermark::{Record, Stored, peek};
 
-/// Add a chain to this home, from a file that `split-key --members` or `share export` has written
+/// Bring this member its share of a key: a file of `split-key --members`, a shard of Horcrux, or a file of `share export`
 ///
-/// Writes the share, its first watermark, the new cluster.toml, and the chain with its
-/// validators at the end of cosigner.toml. Everything is checked first; the other chains of this home
-/// do not change. Import on one member after the other, so that no chain stops.
+/// Run it on every member with its own file, as the user that runs the node, while all run. The import on the last one gives all members
+/// new shares of the key, which the files do not fit, and its chain with the validators; they start anew with it one after the other,
+/// and the other chains go on.
 ///
-/// With `--from horcrux` the file is this member's shard of Horcrux, and the node runs: run it as the user that runs
-/// the node, on every member with its own shard. The import on the last one gives all members new shares of the key,
-/// which the shards do not fit.
+/// A file of `share export` is for a stopped node. So is one of `split-key` that splits a key which the cluster has already; import
+/// that on all members while they are stopped, one after the other.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner share import --home /var/lib/cosigner cosigner-1.share
   cosigner share import cosigner-1.share --passphrase-file /run/passphrase
-  cosigner share import --from horcrux cosmoshub-4_shard.json --chain-id cosmoshub-4 --threshold 2 \
-      --state-file cosmoshub-4_priv_validator_state.json --state-file cosmoshub-4_share_sign_state.json
+  cosigner share import --from horcrux cosmoshub-4_shard.json --chain-id cosmoshub-4 --threshold 2 --state-later
 
-Stop the node first, and start it again afterwards; only `--from horcrux` needs it running. Delete the file when all
-members have imported theirs.")]
+Delete the file when all members have imported theirs.")]
 pub(in crate::cli) struct Args {
     /// The file: cosigner-N.share for member N
     #[arg(value_name = "FILE")]
@@ -44,7 +45,7 @@ pub(in crate::cli) struct Args {
     /// for a file of `share export` if this home has no watermark of the chain
     #[arg(long, value_name = "H", group = "floor", value_parser = height)]
     state_height: Option<Height>,
-    /// The file is another program's. Stop that program on all machines first, for good
+    /// The file is another program's. Without --state-later, stop that program on all machines first, for good
     #[arg(long, value_name = "PROGRAM", requires_all = ["chain_id", "threshold", "floor"])]
     from: Option<Program>,
     /// With `--from`: the chain that the key signs for
@@ -57,28 +58,53 @@ pub(in crate::cli) struct Args {
     /// members counts
     #[arg(long = "state-file", value_name = "FILE", group = "floor", requires = "from")]
     state_files: Vec<PathBuf>,
+    /// With `--from`: that program goes on for now, and nothing is signed before `cosigner begin`
+    #[arg(long, group = "floor", requires = "from")]
+    state_later: bool,
     #[command(flatten)]
     passphrase: PassphraseArgs,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let given = args.state_height.map(|height| Record::floor(height, now()));
     // clap has seen to it that --from does not come alone.
     if let (Some(Program::Horcrux), Some(chain), Some(threshold)) =
         (args.from, &args.chain_id, args.threshold)
     {
-        let (state_files, state_height) = (&args.state_files, args.state_height);
-        let file = &args.file;
-        return horcrux::Import { file, chain, threshold, state_files, state_height }.run(home);
+        let given = given.or_else(|| args.state_later.then(|| Record::before_begin(now())));
+        let (file, state_files) = (&args.file, &args.state_files);
+        return horcrux::Import { file, chain, threshold, state_files, given }.run(home);
     }
-    let taken = TakenHome::take(home.root())?;
+    match RunningMember::of(home)? {
+        Some(running) => into_running(&running, args, given),
+        None => into_stopped(home, args, given),
+    }
+}
+
+/// What a file has, checked.
+struct Opened {
+    head: ShareHead,
+    content: ShareContent,
+    list: Cluster,
+    key: ClusterKey,
+    share: SigningShare,
+    /// `None` in a file of `share export`.
+    first: Option<Record>,
+}
+
+/// `check` says whether the file is for this home.
+fn open(
+    args: &Args,
+    given: Option<&Record>,
+    check: impl Fn(&ShareHead) -> Result<(), Failure>,
+) -> Result<Opened, Failure> {
     let file = read(&args.file)?;
     let refused = |why| refused(&args.file, &why);
     // Before the passphrase, which need not be typed for a wrong file.
-    let head = read_head(&file).map_err(refused)?;
-    check_head(&taken, &head, &args.file)?;
+    check(&read_head(&file).map_err(refused)?)?;
     let passphrase = args.passphrase.recall()?;
     let (head, content) = open_share(&file, &passphrase).map_err(refused)?;
-    check_head(&taken, &head, &args.file)?;
+    check(&head)?;
 
     let contradicts = |what| {
         Failure::refused(format!(
@@ -90,15 +116,14 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     if list.members_hash() != head.members || list.serial() != head.serial {
         return Err(contradicts("its member list is not the one that it names"));
     }
-    let key = list.keys().get(&head.chain);
-    let key = key.ok_or_else(|| contradicts("its member list lacks its chain"))?.public_key.id();
+    let key = list.keys().get(&head.chain).cloned();
+    let key = key.ok_or_else(|| contradicts("its member list lacks its chain"))?;
     let share = SigningShare::from_bytes(&content.share)
         .map_err(|_| contradicts("its share is invalid"))?;
-    let in_file = floor(&head, &key, &content.floor)
+    let first = floor(&head, &key.public_key.id(), &content.floor)
         .ok_or_else(|| contradicts("its watermark is not that of its chain and key"))?;
-    let given = args.state_height.map(|height| Record::floor(height, now()));
-    let hrs = |record: &Option<Record>| record.as_ref().and_then(Record::hrs);
-    if let (Some(given), Some(in_file)) = (hrs(&given), hrs(&in_file))
+    if let (Some(given), Some(in_file)) =
+        (given.and_then(Record::hrs), first.as_ref().and_then(Record::hrs))
         && in_file > given
     {
         return Err(Failure::refused(format!(
@@ -106,11 +131,55 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             args.file.display()
         )));
     }
-    let floor = match (given, in_file) {
-        (Some(given), _) => Floor::Given(given),
-        (None, Some(in_file)) => Floor::Begin(in_file),
-        (None, None) => Floor::Unknown,
+    Ok(Opened { head, content, list, key, share, first })
+}
+
+fn into_running(
+    running: &RunningMember<'_>,
+    args: &Args,
+    given: Option<Record>,
+) -> Result<(), Failure> {
+    let KnownMembers { me, cluster, .. } = &running.known;
+    let file = args.file.display();
+    let Opened { head, content, key, share, first, .. } =
+        open(args, given.as_ref(), |head| check_member(cluster, *me, head, &args.file))?;
+    let (chain, listed) = (&head.chain, cluster.keys().get(&head.chain));
+    let is_split_anew =
+        listed.is_some_and(|it| it.public_key == key.public_key && it.threshold != key.threshold);
+    let (Some(first), Some(threshold), false) = (first, key.threshold, is_split_anew) else {
+        return Err(Failure::refused(format!(
+            "{file} is for a key that the cluster has already: stop this node for the import"
+        )));
     };
+    // I2: the state in a file from before the chain was here, and left again, is not the last one.
+    if listed.is_none() && head.serial <= cluster.serial() {
+        return Err(Failure::refused(format!(
+            "{file} was made for edition {} of the member list, and this home has edition {}: make it again, from the present cluster.toml",
+            head.serial,
+            cluster.serial()
+        )));
+    }
+    let (first, public_key) = (given.unwrap_or(first), &key.public_key);
+    let shard = Shard::new(chain, *me, threshold.t(), public_key, &share, Some(Past::of(&first)));
+    let new =
+        NewChainKey { chain, public_key, first: Some(&first), tables: Some(&content.settings) };
+    crate::cli::print(&match running.bring(&new, shard)? {
+        Some(made) => format!(
+            "{}Now delete the files everywhere, and back up keys/ of each member.\n",
+            show(&made)
+        ),
+        None => KEPT.to_owned(),
+    })
+}
+
+fn into_stopped(home: &Home, args: &Args, given: Option<Record>) -> Result<(), Failure> {
+    let taken = TakenHome::take(home.root())?;
+    let check = |head: &ShareHead| {
+        check_member(&taken.list, taken.me, head, &args.file)?;
+        if taken.serves(&head.chain) { Err(has_already(taken.root(), &head.chain)) } else { Ok(()) }
+    };
+    let Opened { head, content, list, key, share, first } = open(args, given.as_ref(), check)?;
+    let floor = given.map(Floor::Given).or(first.map(Floor::Begin)).unwrap_or(Floor::Unknown);
     let change = taken.plan(Addition {
         chain: &head.chain,
         list: &list,
@@ -120,26 +189,29 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         floor,
     })?;
     write_all(&[change])?;
-    let watermark = peek(&home.watermarks(), &head.chain, &key)?.record.hrs();
+    let watermark = peek(&home.watermarks(), &head.chain, &key.public_key.id())?.record.hrs();
     crate::cli::print(&report(home, &head, &words(watermark)))
 }
 
-/// Whether the file is for this home, and brings something.
-fn check_head(taken: &TakenHome, head: &ShareHead, path: &Path) -> Result<(), Failure> {
-    if head.members != taken.list.members_hash() {
-        return Err(taken.other_cluster());
-    }
-    if head.member != taken.me {
+/// Whether the file is for this member of this cluster.
+fn check_member(
+    list: &Cluster,
+    me: MemberId,
+    head: &ShareHead,
+    path: &Path,
+) -> Result<(), Failure> {
+    let path = path.display();
+    if head.members != list.members_hash() {
         return Err(Failure::refused(format!(
-            "{}: this is the share of member {}, and this home is member {me}'s: take it to that member's machine, \
-             and cosigner-{me}.share here",
-            path.display(),
-            head.member,
-            me = taken.me
+            "{path}: this is for another cluster: its members or their certificates are not those of this home"
         )));
     }
-    if taken.serves(&head.chain) {
-        return Err(has_already(taken.root(), &head.chain));
+    if head.member != me {
+        return Err(Failure::refused(format!(
+            "{path}: this is the share of member {}, and this home is member {me}'s: take it to that member's machine, \
+             and cosigner-{me}.share here",
+            head.member,
+        )));
     }
     Ok(())
 }
@@ -167,7 +239,8 @@ fn report(home: &Home, head: &ShareHead, watermark: &str) -> String {
     format!(
         "chain {chain} is added to this home, with the share of member {member}: {watermark}\n\
          Next:  cosigner config check --home {home}\n\
-         and then start the node. Delete the file when it has started.\n",
+         and then start the node. Delete the file when it has started.\n\
+         Members that lack the chain have to be stopped for their import, too, one after the other.\n",
         home = home.root().display()
     )
 }

@@ -8,7 +8,9 @@ use super::{Args, deal_and_prove, read_key, threshold};
 use crate::backend::ConsensusKeys;
 use crate::cli::add_chain::{extended, has_already};
 use crate::cli::failure::{Exit, Failure};
-use crate::cli::provision::{NewKey, Out, check_absent, key_heading, next_steps, write_file};
+use crate::cli::provision::{
+    NewKey, Out, begin_step, check_absent, key_heading, next_steps, stop_step, write_file,
+};
 use crate::config::{ConfigError, render_cluster};
 use crate::home::read_cluster;
 use crate::keystore::{ShareContent, ShareHead, seal_share};
@@ -118,27 +120,26 @@ fn report(args: &Args, list: &Cluster, key: &NewKey<'_>) -> String {
         }
     };
     let validators = match args.chain.validators.as_slice() {
-        [] => "\nThen add a [[validator]] to its cosigner.toml, see the comment at the end there.",
+        [] => {
+            "\nThen add a [[validator]] to its cosigner.toml, see the comment at the end there, and reload."
+        }
         _ => "",
     };
     let (out, t, serial) = (args.out.display(), args.threshold, list.serial());
     text.push_str(&next_steps(&[
-        format!(
+        stop_step(key, format!(
             "Stop the validator that has used this key, and keep it stopped until step 4: if it has \
              signed {since}."
-        ),
+        )),
         format!(
-            "Carry each file to its member's machine. There, one machine after the other, so that the \
-             other chains go on, stop the node, then\n  \
-             cosigner share import --home /var/lib/cosigner cosigner-N.share\n  \
-             cosigner config check --home /var/lib/cosigner\n\
-             Start the node, and wait until it is ready.{validators}"
+            "Carry each file to its member's machine, and run there, while the nodes run:\n  \
+             cosigner share import --home /var/lib/cosigner cosigner-N.share{validators}"
         ),
         format!(
             "This list of members is edition {serial}. Import it on every member before another chain \
              is split."
         ),
-        "Set priv_validator_laddr in the validator's config.toml, and start it.".to_owned(),
+        format!("{}Set priv_validator_laddr in the validator's config.toml, and start it.", begin_step(key)),
         format!(
             "Delete {out}/cosigner-*.share everywhere: with the passphrase, {t} of them are the key. \
              Keep one copy of the key file offline, and remove it from the validator and from here."

@@ -1,7 +1,10 @@
 //! `state import`.
 
 use std::fmt::Write as _;
+use std::io::{self, Read as _};
 use std::path::{Path, PathBuf};
+
+use zeroize::Zeroizing;
 
 use super::{
     ASKS_NEXT, HANDED_OVER, described, if_member, key_of, now, refused, verifies, words, writing,
@@ -22,7 +25,7 @@ const LONGEST_FILE_BYTES: usize = 65_536;
 
 /// Take over the watermark from the state files of another program
 ///
-/// Create the home first, with `init` or `split-key` and a height below that in the files.
+/// This is for a stopped node; a running one whose key waits takes them by `cosigner begin`.
 /// Of several files the highest counts; for Horcrux give the files of all its cosigners. The watermark
 /// only goes up: files that are lower than the watermark of this home are refused. A home without a watermark
 /// for the chain gets one. If files have different sign bytes for the same height, round and step,
@@ -99,7 +102,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     crate::cli::print(&text)
 }
 
-/// The last signature in a state file. `otherwise` says how to do without the file.
+/// The last signature in a state file, or on standard input for `-`. `otherwise` says how to do without the file.
 pub(in crate::cli) fn read_state_file(
     path: &Path,
     dialect: Dialect,
@@ -108,8 +111,11 @@ pub(in crate::cli) fn read_state_file(
     otherwise: &str,
 ) -> Result<Option<Mark>, Failure> {
     let shown = path.display();
-    let json =
-        read_text(path).map_err(|why| Failure::usage(format!("{shown}: cannot be read: {why}")))?;
+    // Not by its path: another user may not open the pipe that he was given.
+    let from_input =
+        || io::read_to_string(io::stdin().take(LONGEST_FILE_BYTES as u64 + 1)).map(Zeroizing::new);
+    let json = if path == Path::new("-") { from_input() } else { read_text(path) };
+    let json = json.map_err(|why| Failure::usage(format!("{shown}: cannot be read: {why}")))?;
     if json.len() > LONGEST_FILE_BYTES {
         return Err(Failure::usage(format!(
             "{shown}: longer than {LONGEST_FILE_BYTES} bytes, so it is not a state file"

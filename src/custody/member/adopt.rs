@@ -1,10 +1,10 @@
-//! A member takes its shard of a key that another program has split.
+//! A member takes its shard of a key that comes from outside.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::lead::{FINISHING, Members, Say};
+use super::lead::{FINISHING, Members, Say, say_what_is_left};
 use super::{Member, Peers, Vault, lock, unexpected};
-use crate::custody::adopt::split_elsewhere;
+use crate::custody::adopt::{split_elsewhere, whole_elsewhere};
 use crate::custody::holders::Holders;
 use crate::custody::{Adoption, Call, CallReply, CustodyError, Proposal, PublicShard, Shard};
 use crate::frost::SigningShare;
@@ -20,19 +20,25 @@ impl<P: Peers, V: Vault> Member<P, V> {
     /// finished.
     /// The error says which shards do not fit, or which members refuse.
     pub async fn adopt(&self, shard: Shard, say: Say<'_>) -> Result<Adoption, CustodyError> {
-        let (chain, kept) = shard.open(self.me)?;
-        let public_key = kept.public.public_key.clone();
+        let (chain, kept, brought) = shard.open(self.me)?;
+        let (public_key, is_whole) = (kept.public.public_key.clone(), kept.share.is_none());
         let is_it = |key: &ClusterKey| {
-            key.threshold.is_some() && key.public_key.as_bytes() == public_key.0.as_slice()
+            key.threshold.is_none() == is_whole
+                && key.public_key.as_bytes() == public_key.0.as_slice()
         };
         let local = self.look(&chain).await?;
         let listed = local.cluster.keys().get(&chain);
         if listed.is_some_and(|key| !is_it(key)) {
             return Err(CustodyError::HasKey(chain));
         }
-        if listed.is_none() {
-            let mut shards = lock(&self.shards);
-            shards.insert(chain.clone(), kept);
+        if let Some(brought) = brought {
+            self.vault.keep(&chain, public_key.clone(), brought);
+        }
+        if listed.is_none() || is_whole {
+            lock(&self.shards).insert(chain.clone(), kept);
+        }
+        if is_whole {
+            return self.adopt_whole(&chain, say).await;
         }
 
         let looked = match self.look_at_all(&chain, &BTreeSet::new()).await {
@@ -43,10 +49,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
         if let Ok(all) = &looked
             && all.holdings.values().any(|holding| holding.in_force.is_some())
         {
+            let latest = all.latest().ok_or(CustodyError::ImportedWhileStopped)?;
             // A watermark that is in use is not raised from here.
             say(EARLIER_STATE.to_owned());
-            let latest = all.latest();
-            let latest = latest.ok_or_else(|| CustodyError::NoSplitKey(chain.clone()))?;
             let key = match listed {
                 Some(listed) if all.is_finished(latest) => listed.clone(),
                 _ => {
@@ -78,6 +83,34 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let proposal = Proposal { dealers, shards: Some(shards), ..proposal };
         let generation = self.carry_out(proposal, say).await?;
         Ok(Adoption::Done(self.complete(&chain, generation, &BTreeSet::new(), say).await?))
+    }
+
+    /// Has all members list a whole key, once each has it from its own operator.
+    async fn adopt_whole(&self, chain: &ChainId, say: Say<'_>) -> Result<Adoption, CustodyError> {
+        let members = self.look(chain).await?.cluster.members().keys().copied().collect();
+        let (shards, missing) = self.shards_of_all(chain, &members).await?;
+        if !missing.is_empty() {
+            return Ok(Adoption::Waits(missing));
+        }
+        let (key, _) = whole_elsewhere(chain, &shards)?;
+        self.look_at_all(chain, &BTreeSet::new()).await?.check_same_list(chain)?;
+        say_what_is_left(
+            self.ask_all(&members, Call::ListWhole { chain: chain.clone() }).await?,
+            say,
+        );
+        Ok(Adoption::Done(key))
+    }
+
+    /// Only the key that this member's own operator has named, and all others, too.
+    pub(super) async fn list_whole(&self, chain: &ChainId) -> Result<Option<String>, CustodyError> {
+        let members = self.look(chain).await?.cluster.members().keys().copied().collect();
+        let (shards, missing) = self.shards_of_all(chain, &members).await?;
+        if !missing.is_empty() {
+            return Err(CustodyError::Members(missing));
+        }
+        let (key, past) = whole_elsewhere(chain, &shards)?;
+        let left = self.vault.list_whole(key, past).await;
+        left.map_err(CustodyError::Vault)
     }
 
     /// What members say of their shards, and why others say nothing.
@@ -114,7 +147,8 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let shards = lock(&self.shards);
         let kept = shards.get(chain);
         let kept = kept.filter(|kept| proposed.get(&self.me) == Some(&kept.public));
-        let share = kept.ok_or(CustodyError::OtherShard)?.share.to_bytes();
+        let share =
+            kept.and_then(|kept| kept.share.as_ref()).ok_or(CustodyError::OtherShard)?.to_bytes();
         Ok(SigningShare::from_bytes(&share)?)
     }
 }

@@ -11,7 +11,7 @@ use crate::custody::{
     Bytes, Call, CallReply, CustodyError, Generation, Holding, Proposal, SplitKey,
 };
 use crate::frost::dkg::DkgError;
-use crate::types::{ChainId, ClusterKey, MemberId, Threshold, members_and_verb};
+use crate::types::{ChainId, ClusterKey, MemberId, SetupHash, Threshold, members_and_verb};
 
 /// Takes a sentence for the operator after each step.
 pub(super) type Say<'s> = &'s (dyn Fn(String) + Send + Sync);
@@ -130,13 +130,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         next: &Holders,
         all: &Members,
     ) -> Result<Proposal, CustodyError> {
-        // But for this key, all must have the same list.
-        let list = all.local.cluster.hash_beside(chain);
-        let others = all.holdings.iter().filter(|(_, holding)| holding.list != list);
-        let others: Vec<MemberId> = others.map(|(&member, _)| member).collect();
-        if !others.is_empty() {
-            return Err(CustodyError::DifferentLists(others));
-        }
+        let list = all.check_same_list(chain)?;
         let held = all.holdings.values().flat_map(|it| &it.held).map(|held| held.number);
         let numbers = held.chain(all.holdings.values().map(|it| it.lowest));
         let generation = numbers.max().unwrap_or(0).saturating_add(1);
@@ -283,7 +277,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 
     /// Asks all members at the same time, this one included.
-    async fn ask_all<'m>(
+    pub(super) async fn ask_all<'m>(
         &self,
         members: impl IntoIterator<Item = &'m MemberId>,
         call: Call,
@@ -302,7 +296,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     }
 }
 
-fn say_what_is_left(replies: BTreeMap<MemberId, CallReply>, say: Say<'_>) {
+pub(super) fn say_what_is_left(replies: BTreeMap<MemberId, CallReply>, say: Say<'_>) {
     for (member, reply) in replies {
         if let CallReply::DoneBut(what) = reply {
             say(format!("member {member}: {what}"));
@@ -311,6 +305,14 @@ fn say_what_is_left(replies: BTreeMap<MemberId, CallReply>, say: Say<'_>) {
 }
 
 impl Members {
+    /// But for this chain's key, all must have the same list. Returns its hash.
+    pub(super) fn check_same_list(&self, chain: &ChainId) -> Result<SetupHash, CustodyError> {
+        let list = self.local.cluster.hash_beside(chain);
+        let others = self.holdings.iter().filter(|(_, holding)| holding.list != list);
+        let others: Vec<MemberId> = others.map(|(&member, _)| member).collect();
+        if others.is_empty() { Ok(list) } else { Err(CustodyError::DifferentLists(others)) }
+    }
+
     /// The latest generation of this member that all its holders hold.
     pub(super) fn latest(&self) -> Option<Generation> {
         let is_held = |(generation, key): &(&Generation, &ClusterKey)| {

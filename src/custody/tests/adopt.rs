@@ -3,20 +3,20 @@
 use super::*;
 use crate::custody::{Adoption, Shard};
 use crate::frost::deal::Dealt;
-use crate::types::{Height, Round, Step};
+use crate::types::{Height, Hrs, Round, Step};
 
 /// What the program before has dealt.
 fn dealt(seed: u8, t: u16, n: u16) -> Dealt {
     deal(&[seed; 32], Threshold::new(t, n).unwrap(), &mut TestRng(seed.into(), 0)).unwrap()
 }
 
-fn at(height: i64) -> Option<Hrs> {
+fn at(height: i64) -> Option<Past> {
     let (height, round) = (Height::new(height).unwrap(), Round::new(0).unwrap());
-    Some(Hrs { height, round, step: Step::Prevote })
+    Some(Past::UpTo(Hrs { height, round, step: Step::Prevote }))
 }
 
 /// Member `of`'s shard, which member `to` gets.
-fn shard(dealt: &Dealt, of: u16, to: u16, t: u16, last_signed: Option<Hrs>) -> Shard {
+fn shard(dealt: &Dealt, of: u16, to: u16, t: u16, last_signed: Option<Past>) -> Shard {
     Shard::new(&chain(), id(to), t, &dealt.public_key, &dealt.shares[&id(of)], last_signed)
 }
 

@@ -58,14 +58,13 @@ impl InUse {
         }
     }
 
-    /// Whether `cosigner.toml` has a chain with shares that this process does not serve. The node writes it there with its first share.
+    /// Whether `cosigner.toml` has a chain that this process does not serve. The node writes it there when it gets its key.
     pub(super) fn has_new_share(&self) -> bool {
         let present = self.home.settings_in(&self.text, &Overrides::default());
         let (Ok(present), Ok(next)) = (present, self.home.settings(&Overrides::default())) else {
             return false;
         };
-        let mut split = next.chains.iter().filter(|chain| chain.key == KeySource::Threshold);
-        split.any(|chain| present.chains.iter().all(|served| served.id != chain.id))
+        next.chains.iter().any(|chain| present.chains.iter().all(|served| served.id != chain.id))
     }
 
     /// Reads the home. `list` is the member list in use. The error is what `config check` says, or names what cannot change.

@@ -1,0 +1,192 @@
+//! A key waits while its old signer signs, and begins when enough operators have said where that one has stopped.
+
+use std::fs;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use crate::changes::{run, signs};
+use crate::findings::blocks::{Chain, serve};
+use crate::findings::found;
+use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::holders::{admit, all_reshare, told};
+use crate::support::states::Precommit;
+use crate::support::{key, ports, wait};
+
+const PATIENCE: Duration = Duration::from_secs(60);
+
+/// A cosigner that dials has reached its validator by then, and one that may begin has begun.
+const SOON: Duration = Duration::from_secs(2);
+
+/// The last height of the old signer.
+const LAST: i64 = 21_000_000;
+
+/// Cosigners that hold a key, their validator, and the state file of the old signer.
+struct Move {
+    cluster: Cluster,
+    asker: Asker,
+    state: String,
+}
+
+impl Move {
+    fn prepared(shape: Shape) -> Self {
+        let (mut asker, directory) = (Asker::listen(), tempfile::tempdir().unwrap());
+        let file = directory.path().join("key.json");
+        let seed = key::write_with_seed(&file);
+        let shape = if shape.is_split() { shape.key_file(file) } else { shape };
+        let state = if shape.is_split() {
+            Precommit::by(seed, CHAIN, LAST, 1).cometbft()
+        } else {
+            String::new()
+        };
+        let mut cluster = Cluster::new(shape.state_later().validator_of_all(&asker.address()));
+        asker.verify_with(cluster.public_key());
+        cluster.ids().into_iter().for_each(|id| cluster.start(id));
+        cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+        Self { cluster, asker, state }
+    }
+
+    fn begin(&self, id: usize) -> String {
+        told(self.cluster.home(id), &["begin", "--state-file", "-"], &self.state)
+    }
+
+    #[track_caller]
+    fn assert_waits(&mut self) {
+        assert!(self.asker.ask_public_key(SOON).is_none(), "a cosigner has dialled the validator");
+        assert!(self.cluster.ids().into_iter().all(|id| waits(self.cluster.home(id))));
+    }
+
+    #[track_caller]
+    fn assert_begun(&mut self) {
+        let ending = self.asker.ask(&Ask::new(Kind::Precommit, LAST, [2; 32]), PATIENCE);
+        assert!(matches!(&ending, Ending::Refused(why) if !why.contains("ceiling")), "{ending:?}");
+        signs(&mut self.asker, LAST + 1);
+    }
+}
+
+pub fn waits(home: &Path) -> bool {
+    told(home, &["state", "show"], "").contains("before `cosigner begin`")
+}
+
+/// Its state recovery has ended.
+pub fn wait_proven(cluster: &Cluster, id: usize) {
+    let is_proven = || {
+        let said = cluster.get(id, "/readyz").map(|answer| answer.body);
+        said.is_some_and(|said| {
+            said.contains("ceiling_reached")
+                && !said.contains("state_fenced")
+                && !said.contains("below_threshold")
+        })
+    };
+    wait::until(PATIENCE, || cluster.log(id), is_proven);
+}
+
+#[test]
+fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
+    let mut it = Move::prepared(Shape::new(2, 3));
+    let finding = found(&it.cluster, 3, "ceiling_reached");
+    assert!(
+        finding.contains("holds the key") && finding.contains("run `cosigner begin`"),
+        "{finding}"
+    );
+    let never = it.cluster.directory().join("never.json");
+    fs::write(&never, r#"{"height":"0","round":0,"step":0}"#).unwrap();
+    let (code, said) =
+        run(it.cluster.home(1), &["begin", "--state-file", never.to_str().unwrap()], "");
+    assert!(code == 3 && said.contains("never signed"), "{said}");
+
+    // One operator alone, one who says no, and one with another state.
+    assert!(it.begin(1).contains("`cosigner approve` on one more cosigner"));
+    let (code, said) = run(it.cluster.home(2), &["approve"], "n\n");
+    assert!(
+        code == 3 && said.contains("member 1 has approved") && said.contains("after 21000000/0/3"),
+        "{said}"
+    );
+    told(it.cluster.home(3), &["begin", "--state-height", "7"], "");
+    it.assert_waits();
+    for id in [1, 3] {
+        assert!(
+            told(it.cluster.home(id), &["approve", "--withdraw"], "").contains("goes on waiting")
+        );
+    }
+    assert_eq!(run(it.cluster.home(2), &["approve"], "y\n").0, 2, "there is nothing to approve");
+
+    // Member 3 follows by itself, also if it leads.
+    let leader = it.cluster.wait_leader();
+    let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    it.begin(first);
+    assert!(
+        told(it.cluster.home(second), &["approve"], "y").contains("begins. Start the validator")
+    );
+    it.assert_begun();
+    it.cluster.wait_all_ready();
+    assert!(it.begin(leader).contains("has begun here already"));
+}
+
+#[test]
+fn an_approval_ends_with_its_process_and_a_member_that_was_down_follows() {
+    let mut it = Move::prepared(Shape::new(2, 3));
+    it.begin(1);
+    it.cluster.restart(1);
+    wait_proven(&it.cluster, 1);
+    it.begin(2);
+    it.assert_waits();
+    it.cluster.kill(3);
+    it.begin(1);
+    it.assert_begun();
+    // However far the chain is from the height at which it has waited.
+    it.cluster.start(3);
+    it.cluster.wait_ready(3);
+    it.cluster.kill(1);
+    signs(&mut it.asker, LAST + 2);
+}
+
+#[test]
+fn whole_keys_wait_too_alone_and_in_a_cluster() {
+    for members in [1, 3] {
+        let mut it = Move::prepared(Shape::file(members));
+        it.assert_waits();
+        for id in 1..=it.cluster.quorum() {
+            told(it.cluster.home(id), &["begin", "--state-height", &LAST.to_string()], "");
+        }
+        it.assert_begun();
+    }
+}
+
+#[test]
+fn a_machine_that_joins_while_the_key_waits_waits_too() {
+    let mut it = Move::prepared(Shape::new(2, 3));
+    let line = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
+    let (code, said) = run(it.cluster.home(1), &["propose", "--add", &line], "");
+    assert!(code == 2 && said.contains("waits for `cosigner begin`"), "{said}");
+    // The commands of the release before do not refuse.
+    let (new, _) = admit(&mut it.cluster);
+    all_reshare(&it.cluster, &[1, 2, 3, new], &["--add", &new.to_string()]);
+    it.assert_waits();
+}
+
+#[test]
+fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
+    let mut cluster = Cluster::new(Shape::file(1).state_later());
+    cluster.start(1);
+    wait_proven(&cluster, 1);
+    let chain = Arc::<Mutex<Chain>>::default();
+    let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
+    let begin = |height: &str, url: &str| {
+        run(cluster.home(1), &["begin", "--state-height", height, "--rpc", url], "")
+    };
+    // The old signer still runs, or has stopped long ago.
+    for (letters, vote) in [("ccccaaan".to_owned(), 8), (format!("cccc{}", "a".repeat(100)), 4)] {
+        chain.lock().unwrap().letters = letters;
+        let (code, said) = begin("3", &url);
+        assert!(
+            code == 3 && said.contains(&format!("block {vote} has a vote of this validator")),
+            "{said}"
+        );
+    }
+    assert_eq!(begin("4", &format!("http://127.0.0.1:{}", ports::free())).0, 1, "nobody listens");
+    assert!(waits(cluster.home(1)));
+    let (code, said) = begin("4", &url);
+    assert!(code == 0 && said.contains("have no later vote"), "{said}");
+}

@@ -1,0 +1,230 @@
+//! One more key enters members that run, while every vote of their first chain is signed.
+
+use std::fs::{self, OpenOptions};
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use cosigner::config::{parse_cluster, render_cluster};
+use cosigner::types::{ChainId, Threshold};
+
+use crate::begin::{wait_proven, waits};
+use crate::changes::{run, signs, started, while_voting};
+use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::holders::{reload, told};
+use crate::support::key;
+use crate::support::states::Precommit;
+
+const PATIENCE: Duration = Duration::from_secs(60);
+const SECOND: &str = "second-1";
+
+/// The key of another chain, and its validator.
+struct Second {
+    directory: PathBuf,
+    seed: [u8; 32],
+    asker: Asker,
+}
+
+impl Second {
+    fn new(cluster: &Cluster) -> Self {
+        let directory = cluster.directory().to_owned();
+        let (mut asker, seed) =
+            (Asker::listen_for(SECOND), key::write_with_seed(&directory.join("second.json")));
+        asker.verify_with(key::public_of(&directory.join("second.json")));
+        let passphrase = OpenOptions::new()
+            .write(true)
+            .create_new(true)
+            .mode(0o600)
+            .open(directory.join("passphrase"));
+        passphrase.unwrap().write_all(b"eight or more letters").unwrap();
+        Self { directory, seed, asker }
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.directory.join(name).display().to_string()
+    }
+
+    fn split(&self, cluster: &Cluster, state: &[&str]) {
+        let list = cluster.home(1).join("cluster.toml");
+        let (key, out, validator) =
+            (self.path("second.json"), self.path("second"), self.asker.address());
+        let split = [
+            "split-key",
+            "--chain-id",
+            SECOND,
+            "--threshold",
+            "2",
+            "--bech32-prefix",
+            "osmo",
+            "--key-file",
+            &key,
+        ];
+        let more = ["--members", list.to_str().unwrap(), "--out", &out, "--validator", &validator];
+        told(
+            cluster.home(1),
+            &[&split[..], &more, &["--passphrase-file", &self.path("passphrase")], state].concat(),
+            "",
+        );
+    }
+
+    fn import(&self, cluster: &Cluster, id: usize) -> (i32, String) {
+        let file = self.path(&format!("second/cosigner-{id}.share"));
+        run(
+            cluster.home(id),
+            &["share", "import", &file, "--passphrase-file", &self.path("passphrase")],
+            "",
+        )
+    }
+
+    fn import_all(&self, cluster: &Cluster) -> String {
+        let import = |id| {
+            let (code, said) = self.import(cluster, id);
+            assert_eq!(code, 0, "{said}");
+            said
+        };
+        cluster.ids().into_iter().map(import).collect()
+    }
+
+    fn name_whole(&self, cluster: &Cluster, id: usize, file: &str, height: &str) -> (i32, String) {
+        let (home, key, validator) =
+            (cluster.home(id).to_str().unwrap(), self.path(file), self.asker.address());
+        let init =
+            ["init", "--join", home, "--chain-id", SECOND, "--backend", "file", "--path", &key];
+        run(
+            cluster.home(id),
+            &[&init[..], &["--validator", &validator, "--state-height", height]].concat(),
+            "",
+        )
+    }
+
+    #[track_caller]
+    fn refuses(&mut self, height: i64) {
+        let ending = self.asker.ask(&Ask::new(Kind::Precommit, height, [2; 32]), PATIENCE);
+        assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+    }
+}
+
+#[test]
+fn a_dealt_key_enters_by_one_command_on_each_member() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    let mut second = Second::new(&cluster);
+    fs::write(second.path("state.json"), Precommit::by(second.seed, SECOND, 500, 1).cometbft())
+        .unwrap();
+    second.split(&cluster, &["--state-file", &second.path("state.json")]);
+    while_voting(&mut asker, || {
+        let said = second.import_all(&cluster);
+        assert!(
+            said.contains("member 3 has no shard yet") && said.contains("2-of-3, generation 1"),
+            "{said}"
+        );
+        second.refuses(500);
+        signs(&mut second.asker, 501);
+    });
+    // The same processes, with the settings of the files.
+    cluster.assert_running();
+    assert!(
+        cluster.ids().into_iter().all(|id| cluster.status(id).to_string().contains("osmovalcons"))
+    );
+    assert_eq!(second.import(&cluster, 2).0, 0, "once more changes nothing");
+    signs(&mut second.asker, 502);
+}
+
+#[test]
+fn a_key_that_waits_disturbs_no_other_chain() {
+    let (cluster, mut asker) = started(Shape::new(2, 3));
+    let mut second = Second::new(&cluster);
+    second.split(&cluster, &["--state-later"]);
+    while_voting(&mut asker, || {
+        assert!(second.import_all(&cluster).contains("run `cosigner begin`"));
+        cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+        assert!(cluster.ids().into_iter().all(|id| waits(cluster.home(id))));
+        told(cluster.home(3), &["begin", "--state-height", "800000"], "");
+        told(cluster.home(1), &["approve"], "y");
+        second.refuses(800_000);
+        signs(&mut second.asker, 800_001);
+    });
+}
+
+#[test]
+fn files_do_not_bring_a_chain_back_that_has_left() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    let mut second = Second::new(&cluster);
+    let settings = |id| cluster.home(id).join("cosigner.toml");
+    let before = [1, 2, 3].map(|id| fs::read(settings(id)).unwrap());
+    second.split(&cluster, &["--state-height", "5"]);
+    second.import_all(&cluster);
+    signs(&mut second.asker, 6);
+    for (id, before) in (1..).zip(before) {
+        fs::write(settings(id), before).unwrap();
+        reload(&cluster, id);
+    }
+    let (code, said) = second.import(&cluster, 1);
+    assert!(code == 3 && said.contains("another signer may have signed"), "{said}");
+    cluster.terminate(1);
+    told(cluster.home(1), &["member", "drop-key", SECOND], SECOND);
+    cluster.start(1);
+    cluster.wait_ready(1);
+    let (code, said) = second.import(&cluster, 1);
+    assert!(code == 3 && said.contains("make it again"), "{said}");
+}
+
+#[test]
+fn who_has_imported_while_stopped_is_followed_that_way() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    let second = Second::new(&cluster);
+    second.split(&cluster, &["--never-signed"]);
+    cluster.terminate(1);
+    assert!(second.import(&cluster, 1).1.contains("have to be stopped for their import, too"));
+    cluster.start(1);
+    cluster.wait_all_linked();
+    let (code, said) = second.import(&cluster, 2);
+    assert!(code == 1 && said.contains("while it was stopped, do the same"), "{said}");
+}
+
+#[test]
+fn a_whole_key_enters_when_all_members_name_the_same() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    let mut second = Second::new(&cluster);
+    key::write_throwaway(&second.directory.join("other.json"));
+    while_voting(&mut asker, || {
+        assert!(
+            second
+                .name_whole(&cluster, 1, "second.json", "70")
+                .1
+                .contains("run the same command on the others")
+        );
+        second.name_whole(&cluster, 2, "second.json", "90");
+        let (code, said) = second.name_whole(&cluster, 3, "other.json", "70");
+        assert!(code == 1 && said.contains("not of one key"), "{said}");
+        assert!(
+            !fs::read_to_string(cluster.home(1).join("cluster.toml")).unwrap().contains(SECOND)
+        );
+        let (code, said) = second.name_whole(&cluster, 3, "second.json", "70");
+        assert_eq!(code, 0, "{said}");
+        second.refuses(90);
+        signs(&mut second.asker, 91);
+    });
+    cluster.assert_running();
+}
+
+#[test]
+fn a_member_that_has_lost_one_of_two_shares_starts_with_the_other() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    let second = Second::new(&cluster);
+    second.split(&cluster, &["--never-signed"]);
+    second.import_all(&cluster);
+    // As between the two keys of a removal.
+    cluster.terminate(3);
+    let path = cluster.home(3).join("cluster.toml");
+    let list = parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
+    let mut key = list.keys()[&ChainId::new(SECOND).unwrap()].clone();
+    key.verifying_shares.pop_last();
+    (key.threshold, key.generation) = (Threshold::new(2, 2).ok(), 2);
+    fs::write(&path, render_cluster(&list.with_key(key).unwrap())).unwrap();
+    cluster.start(3);
+    cluster.wait_ready(3);
+    cluster.kill(1);
+    signs(&mut asker, 2);
+}

@@ -71,14 +71,6 @@ fn assert_signs_after(validator: &mut Asker, last: i64) {
     assert!(matches!(again, Ending::Refused(_)), "{again:?}");
 }
 
-/// A home begins at what the key has signed last, as the page about moves has it checked.
-#[track_caller]
-fn assert_checked(machines: &mut Machines, machine: &'static str, home: &str) {
-    let check = page::block("docs/migrate.md", "cosigner address");
-    let said = machines.run(machine, &check.replace("/var/lib/cosigner", home));
-    assert!(said.contains("is fit to start") && said.contains(&format!("{LAST}/0/3")), "{said}");
-}
-
 /// A node's own files, where the pages expect them.
 fn node_that_signed(machines: &Machines) {
     machines.write("10.0.0.1", "root/.gaia/config/priv_validator_key.json", &key_file());
@@ -86,29 +78,48 @@ fn node_that_signed(machines: &Machines) {
     machines.write("10.0.0.1", "root/.gaia/data/priv_validator_state.json", &state);
 }
 
-/// Three machines that sign for a validator, made as the page about it says.
-fn set_up() -> (Machines, Asker) {
+/// Three machines that hold the key of a node that still signs, made as the page about it says.
+fn prepared() -> (Machines, Asker) {
     let (mut page, mut machines) = (Page::open("docs/setup.md"), Machines::new());
     let validator = the_validator(&mut machines);
     node_that_signed(&machines);
-    machines.run("10.0.0.1", &page.take("systemctl disable --now gaiad"));
-    for begins in ["scp -p", "umask 077", "rm -r"] {
+    for begins in ["scp -p", "umask 077"] {
         machines.run("desk", &page.take(begins));
     }
     let backup = fs::metadata(machines.path("desk", "root/backup-1.tar.gz")).unwrap();
     assert_eq!(backup.permissions().mode() & 0o77, 0, "a backup holds a share");
-    let begins =
-        ["useradd", "sudo -u cosigner cosigner config", "sudo -u cosigner cosigner status"];
-    let [user, start, status] = begins.map(|begins| page.take(begins));
+    let start = page.take("chown");
     for machine in COSIGNERS {
-        machines.run(machine, &user);
         assert!(machines.run(machine, &start).contains("is fit to start"));
     }
-    for machine in COSIGNERS {
-        machines.wait_ready(machine);
-        assert!(machines.run(machine, &status).contains("2-of-3"));
+    COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
+    (machines, validator)
+}
+
+/// The move from a node's own key file to these machines.
+fn move_in(machines: &mut Machines, cosigners: &[&'static str]) {
+    let mut page = Page::open("docs/migrate.md");
+    let [stop, begin, approve, start] =
+        ["systemctl", "ssh", APPROVE, "rm"].map(|begins| page.take(begins));
+    cosigners.iter().for_each(|machine| machines.wait_for_begin(machine));
+    machines.run("10.0.0.1", &stop);
+    assert!(machines.run(cosigners[0], &begin).contains(&format!("after {LAST}/0/3")));
+    if let Some(second) = cosigners.get(1) {
+        machines.run(second, &approve);
     }
-    machines.run("10.0.0.1", &page.take("systemctl enable --now gaiad"));
+    cosigners.iter().for_each(|machine| machines.wait_ready(machine));
+    machines.run("10.0.0.1", &start);
+}
+
+/// Member 2 approves what member 1 has begun with.
+fn approve_begin(machines: &mut Machines) {
+    machines.run("10.0.0.12", &page::block("docs/migrate.md", APPROVE));
+}
+
+/// Three machines that sign for a validator.
+fn set_up() -> (Machines, Asker) {
+    let (mut machines, validator) = prepared();
+    move_in(&mut machines, &COSIGNERS);
     (machines, validator)
 }
 
@@ -122,9 +133,9 @@ fn the_setup_leads_to_three_machines_that_sign() {
 fn members_first() -> (Page, Machines) {
     let (mut page, mut machines) = (Page::open("docs/members-first.md"), Machines::new());
     machines.run("desk", &page.take("cosigner init --members-only"));
-    let begins =
-        ["install -d", "sudo -u cosigner cosigner member list", "sudo -u cosigner cosigner config"];
-    let [new, list, start] = begins.map(|begins| page.take(begins));
+    let [new, list] =
+        ["install -d", "sudo -u cosigner cosigner member list"].map(|begins| page.take(begins));
+    let start = page::block("docs/setup.md", "chown");
     let mut lines = String::new();
     for machine in COSIGNERS {
         let said = machines.run(machine, &new.replace("10.0.0.11", machine));
@@ -172,16 +183,18 @@ fn members_run_before_there_is_a_key_and_get_one() {
         machines.run(machine, "export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase");
     }
     machines.write("desk", "root/osmosis_key.json", &key_file());
-    machines.write("desk", "root/osmosis_state.json", &last_signed().cometbft());
+    node_that_signed(&machines);
     machines.run("desk", "scp root@10.0.0.11:/var/lib/cosigner/cluster.toml .");
     let split = page::block("docs/chains.md", "cosigner split-key");
     let split = split.replace("osmosis-1", CHAIN).replace("10.0.0.4", "10.0.0.1");
     machines.run("desk", &split);
     machines.run("desk", "for i in 1 2 3; do scp osmosis/cosigner-$i.share root@10.0.0.1$i:; done");
-    let import = page::block("docs/chains.md", "systemctl stop");
+    let import = page::block("docs/chains.md", IMPORT);
+    COSIGNERS.iter().for_each(|machine| machines.wait_linked(machine));
     for (machine, file) in COSIGNERS.into_iter().zip(["cosigner-1", "cosigner-2", "cosigner-3"]) {
         machines.run(machine, &import.replace("cosigner-1", file));
     }
+    move_in(&mut machines, &COSIGNERS);
     assert_signs_after(&mut validator, LAST);
 }
 
@@ -229,9 +242,8 @@ fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
     assert!(machines.run("10.0.0.12", &renew).contains("2-of-3, generation 2"));
     assert_signs_after(&mut validator, LAST);
 
-    let begins =
-        [APPROVE, "sudo -u cosigner cosigner invite", "cosigner join", PROPOSE, "systemctl enable"];
-    let [approve, invite, join, add, start] = begins.map(|begins| page.take(begins));
+    let begins = [APPROVE, "sudo -u cosigner cosigner invite", "cosigner join", PROPOSE];
+    let [approve, invite, join, add] = begins.map(|begins| page.take(begins));
     let [remove, replace, threshold] = [PROPOSE; 3].map(|begins| page.take(begins));
     // Member 1 proposes, and these approve.
     let change = |machines: &mut Machines, propose: &str, others: &[&'static str], typed: &str| {
@@ -258,7 +270,7 @@ fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
         let certificate = shown(&said, "line").split(' ').nth(1).unwrap();
         change(machines, &propose.replace("sha256:…", certificate), others, shown(&said, "number"));
         screen(machines, "Start it");
-        machines.run(new, &start);
+        machines.start(new);
     };
 
     // A machine is gone, and another one takes its place.
@@ -317,19 +329,20 @@ fn disks_that_are_trusted_lost_or_restored_sign_again() {
     machines.stop("10.0.0.11");
     assert_signs_after(&mut validator, LAST + 2);
 
+    // `chains_are_added_to_a_cluster_that_runs` carries a share.
+    drop(["cosigner share export", "cosigner share import"].map(|begins| page.take(begins)));
     machines.run("desk", &page.take("cosigner split-key"));
     machines.run("desk", &page::block("docs/whole-keys.md", "install -d"));
     machines.run("desk", &page.take("cosigner state raise"));
 }
 
 #[test]
-fn chains_are_added_to_a_cluster_that_runs_and_to_homes_at_hand() {
+fn chains_are_added_to_a_cluster_that_runs() {
     let (mut machines, mut hub) = set_up();
     let mut page = Page::open("docs/chains.md");
     let key = key::write_throwaway(&machines.path("desk", "root/osmosis_key.json"));
     let key = PublicKey::ed25519(key);
     let mut osmosis = validator(&mut machines, "10.0.0.4:26659", "osmosis-1", key);
-    machines.write("desk", "root/osmosis_state.json", r#"{"height":"500","round":0,"step":3}"#);
     machines.write("desk", "passphrase", "correct horse battery staple");
     for machine in ["desk"].into_iter().chain(COSIGNERS) {
         machines.run(machine, "export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase");
@@ -338,17 +351,23 @@ fn chains_are_added_to_a_cluster_that_runs_and_to_homes_at_hand() {
     machines.run("desk", members);
     machines.run("desk", &page.take("cosigner split-key"));
     machines.run("desk", "for i in 1 2 3; do scp osmosis/cosigner-$i.share root@10.0.0.1$i:; done");
-    let import = page.take("systemctl stop");
+    let import = page.take(IMPORT);
     for (machine, file) in COSIGNERS.into_iter().zip(["cosigner-1", "cosigner-2", "cosigner-3"]) {
         machines.run(machine, &import.replace("cosigner-1", file));
-        machines.wait_ready(machine);
     }
+    let begin = |machines: &mut Machines| {
+        COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
+        machines.run("10.0.0.11", "cosigner begin --home /var/lib/cosigner --state-height 500");
+        approve_begin(machines);
+        COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
+    };
+    begin(&mut machines);
     assert_signs_after(&mut osmosis, 500);
     assert_signs_after(&mut hub, LAST);
 
     // Another machine gets the backup from before that chain, and then its share.
     machines.stop("10.0.0.11");
-    machines.run("10.0.0.11", &page.take("cosigner share export"));
+    machines.run("10.0.0.11", &page::block("docs/restarts.md", "cosigner share export"));
     for begins in ["install -d", "chown"] {
         let restore = page::block("docs/restarts.md", begins);
         machines.run("desk", &restore.replace("backup-2", "backup-1"));
@@ -356,31 +375,38 @@ fn chains_are_added_to_a_cluster_that_runs_and_to_homes_at_hand() {
     machines.wait_ready("desk");
     machines.stop("desk");
     machines.run("desk", "scp root@10.0.0.11:osmosis-1.share .");
-    machines.run("desk", &page.take("cosigner share import"));
+    machines.run(
+        "desk",
+        &page::block("docs/restarts.md", "cosigner share import").replace("21000000", "600"),
+    );
     machines.start("desk");
     machines.wait_ready("desk");
 
-    machines.run("desk", &format!("{members}; cp osmosis_key.json key.json"));
-    machines.run("desk", &page.take("cosigner split-key --key-file key.json"));
-
-    node_that_signed(&machines);
-    machines.run("desk", &page::block("docs/setup.md", "scp -p"));
-    machines.run("desk", &page.take("cosigner split-key"));
-    machines.run("desk", "rm -r shares");
-    let around_one_key = page::block("docs/migrate/cometkms.md", "cosigner init");
-    machines.run("desk", &around_one_key.replace("state-1", "priv_validator_state"));
-    machines.run("desk", &page.take("cosigner init"));
+    let key =
+        PublicKey::ed25519(key::write_throwaway(&machines.path("desk", "root/juno_key.json")));
+    let mut juno = validator(&mut machines, "10.0.0.5:26659", "juno-1", key);
+    let whole =
+        page.take("sudo -u cosigner cosigner init").replace("--state-later", "--state-height 70");
+    for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
+        machines.wait_linked(machine);
+        machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
+        machines.run(machine, &whole);
+    }
+    assert_signs_after(&mut juno, 70);
 
     // A node alone, whose settings are changed by hand.
     key_alone(&machines, "10.0.0.1");
     machines.run("10.0.0.1", &page::block("docs/whole-keys.md", "install -d"));
     let settings = machines.path("10.0.0.1", "var/lib/cosigner/cosigner.toml");
-    let before = fs::read_to_string(&settings).unwrap();
-    let chain = page::block("docs/chains.md", "[[chain]]\nid = \"osmosis-1\"");
-    for chain in [chain.clone(), chain.replace("osmosis-1", "kava-9")] {
-        fs::write(&settings, format!("{before}\n{chain}")).unwrap();
-        machines.run("10.0.0.1", &page.take("cosigner state init"));
-    }
+    let (before, file) =
+        (fs::read_to_string(&settings).unwrap(), machines.path("desk", "root/osmosis_key.json"));
+    let key = format!(
+        "{{ backend = \"file\", path = {file:?} }}\npublic_key = {:?}",
+        key::public_of(&file).base64()
+    );
+    fs::write(&settings, format!("{before}\n[[chain]]\nid = \"osmosis-1\"\nkey = {key}\n"))
+        .unwrap();
+    machines.run("10.0.0.1", &page.take("cosigner state init"));
 }
 
 /// A key file and its state, where a whole key is to be used.
@@ -395,8 +421,9 @@ fn one_whole_key_signs_from_a_file_a_token_and_a_kms() {
     let mut validator = the_validator(&mut machines);
     key_alone(&machines, "10.0.0.11");
     machines.run("10.0.0.11", &page.take("install -d"));
-    assert_checked(&mut machines, "10.0.0.11", "/var/lib/cosigner");
     machines.start("10.0.0.11");
+    node_that_signed(&machines);
+    move_in(&mut machines, &["10.0.0.11"]);
     assert_signs_after(&mut validator, LAST);
     machines.stop("10.0.0.11");
 
@@ -468,45 +495,18 @@ fn certificates_for_grpc_are_taken() {
 }
 
 #[test]
-fn a_key_moves_in_from_cometbft() {
-    let (mut page, mut machines) = (Page::open("docs/migrate/cometbft.md"), Machines::new());
-    let mut validator = the_validator(&mut machines);
-    node_that_signed(&machines);
-    machines.run("10.0.0.1", &page.take("systemctl"));
-    for begins in ["scp", "install -d", "ssh"] {
-        machines.run("10.0.0.11", &page.take(begins));
-    }
-    assert_checked(&mut machines, "10.0.0.11", "/var/lib/cosigner");
-    machines.start("10.0.0.11");
-    assert_signs_after(&mut validator, LAST);
-    let mut always = Page::open("docs/migrate.md");
-    machines.run("10.0.0.11", &always.take("cosigner address"));
-    assert!(machines.run("10.0.0.11", &always.take("curl")).contains("200 OK"));
-}
-
-/// Every home that was made on the desk, and deletes them.
-fn assert_homes_checked(machines: &mut Machines) {
-    for number in 1..=3 {
-        assert_checked(machines, "desk", &format!("shares/cosigner-{number}"));
-    }
-    machines.run("desk", "rm -r shares");
-}
-
-#[test]
 fn a_key_moves_in_from_cometkms() {
-    let (mut page, mut machines) = (Page::open("docs/migrate/cometkms.md"), Machines::new());
+    let (mut machines, mut validator) = prepared();
+    let mut page = Page::open("docs/migrate/cometkms.md");
     let stop = page.take("systemctl");
     for (machine, behind) in COSIGNERS.into_iter().zip([2, 0, 1]) {
         let state = Precommit::new(CHAIN, LAST - behind, 1).cometbft();
-        machines.write(machine, "root/.cmkms/priv/priv_validator_key.json", &key_file());
         machines.write(machine, "root/.cmkms/priv/priv_validator_state.json", &state);
         machines.run(machine, &stop);
     }
-    machines.run("desk", &page.take("scp"));
-    for begins in ["cosigner split-key", "cosigner init"] {
-        machines.run("desk", &page.take(begins));
-        assert_homes_checked(&mut machines);
-    }
+    machines.run("10.0.0.11", &page.take("for i in"));
+    approve_begin(&mut machines);
+    assert_signs_after(&mut validator, LAST);
 }
 
 #[test]
@@ -517,12 +517,12 @@ fn a_key_moves_in_from_horcrux() {
         machines.stands_for(&format!("{machine}:2224"), &format!("127.0.0.1:{}", ports::free()));
     }
     machines.run("desk", &page.take("cosigner init"));
-    let [start, stop, import, name, serve, export] = [
+    let [start, import, name, stop, begin, export] = [
         "chown",
-        "systemctl disable --now horcrux",
         "cosigner share",
-        "systemctl stop",
-        "chown",
+        "cat",
+        "systemctl disable --now horcrux",
+        "for i in",
         "systemctl",
     ]
     .map(|begins| page.take(begins));
@@ -538,7 +538,6 @@ fn a_key_moves_in_from_horcrux() {
         let number = machine.strip_prefix("10.0.0.1").unwrap().parse().unwrap();
         let shard = format!("root/.horcrux/{CHAIN}_shard.json");
         machines.write(machine, &shard, &horcrux_shard(&dealt, number));
-        machines.run(machine, &stop);
     }
     for machine in COSIGNERS {
         machines.wait_linked(machine);
@@ -550,62 +549,46 @@ fn a_key_moves_in_from_horcrux() {
     );
     for machine in COSIGNERS {
         machines.run(machine, &name);
-        assert_checked(&mut machines, machine, "/var/lib/cosigner");
-        machines.run(machine, &serve);
-        machines.wait_ready(machine);
+        machines.run(machine, &stop);
     }
+    COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
+    machines.run("10.0.0.11", &begin);
+    approve_begin(&mut machines);
     assert_signs_after(&mut validator, LAST);
     for machine in COSIGNERS {
         let said = machines.run(machine, &export);
         assert!(said.contains(&format!("horcrux state set {CHAIN} ")), "{said}");
     }
-
-    machines.write("desk", "root/priv_validator_key.json", &key_file());
-    machines.run("desk", &page.take("for i in"));
-    machines.run("desk", &page.take("LOWEST="));
-    assert_homes_checked(&mut machines);
 }
 
 #[test]
 fn a_key_moves_in_from_tmkms() {
     let (mut page, mut machines) = (Page::open("docs/migrate/tmkms.md"), Machines::new());
-    machines.run("desk", &page.take("systemctl"));
+    let mut validator = the_validator(&mut machines);
     machines.write("desk", "root/validator.key", &BASE64.encode(seed()));
     // Its steps begin at 0.
     machines.write("desk", "root/state.json", &tmkms(LAST, 2));
     machines.run("desk", &page.take("install -d"));
-    assert_checked(&mut machines, "desk", "/var/lib/cosigner");
+    machines.wait_for_begin("desk");
+    assert!(machines.run("desk", &page.take("systemctl")).contains(&format!("{LAST}/0/3")));
+    assert_signs_after(&mut validator, LAST);
     machines.run("desk", &page.take("( umask 077"));
     let made = fs::read_to_string(machines.path("desk", "root/priv_validator_key.json")).unwrap();
     let [made, key] = [made, key_file()].map(|text| serde_json::from_str::<Value>(&text).unwrap());
     assert_eq!(made, key);
-    machines.run("desk", &page.take("cosigner split-key"));
-    assert_homes_checked(&mut machines);
 }
 
 #[test]
 fn a_key_moves_in_from_cosmos_kms() {
     let (mut page, mut machines) = (Page::open("docs/migrate/cosmos-kms.md"), Machines::new());
-    let [stop, home] = ["systemctl", "install -d"].map(|begins| page.take(begins));
-    for machine in COSIGNERS {
-        machines.write(machine, "root/.kms/identity.json", &identity());
-        machines.write(machine, "root/.kms/priv_validator_key.json", &key_file());
-        let state = last_signed().cometbft();
-        machines.write(machine, &format!("root/.kms/state/{CHAIN}.json"), &state);
-        machines.run(machine, &stop);
-        machines.run(machine, &home);
-    }
-    machines.run("10.0.0.11", &page.take("install -m 0600"));
-    assert_checked(&mut machines, "10.0.0.11", "/var/lib/cosigner");
-    key_alone(&machines, "10.0.0.12");
-    machines.run("10.0.0.12", &page::block("docs/pkcs11.md", "mkdir"));
-    let import = page::block("docs/pkcs11.md", "( umask 077");
-    machines.run("10.0.0.12", &import.replace("--label imported", "--label kept"));
-    let made = page.take("read -rs PIN").replace("--key-label validator", "--key-label kept");
-    machines.run_typing("10.0.0.12", &made, PIN);
-    let _kms = reach_kms(&mut machines, "10.0.0.13");
-    machines.run("10.0.0.13", &page.take("cosigner init"));
-    assert_checked(&mut machines, "10.0.0.13", "/var/lib/cosigner");
+    let mut validator = the_validator(&mut machines);
+    machines.write("desk", "root/.kms/identity.json", &identity());
+    machines.write("desk", "root/.kms/priv_validator_key.json", &key_file());
+    machines.write("desk", &format!("root/.kms/state/{CHAIN}.json"), &last_signed().cometbft());
+    machines.run("desk", &page.take("install -d"));
+    machines.wait_for_begin("desk");
+    machines.run("desk", &page.take("systemctl"));
+    assert_signs_after(&mut validator, LAST);
 }
 
 /// Stops all cosigners, and exports their watermarks; the highest becomes `state.json`.
@@ -625,16 +608,22 @@ fn export(machines: &mut Machines, page: &mut Page, to: &str) {
 fn a_key_moves_to_other_cosigners_and_back_to_its_node() {
     let (mut machines, mut validator) = set_up();
     assert_signs_after(&mut validator, LAST);
-    let mut page = Page::open("docs/migrate/cosigner.md");
-    let stop = page.take("systemctl");
-    for machine in COSIGNERS {
-        machines.run(machine, &stop);
-    }
-    export(&mut machines, &mut page, "desk");
-    machines.run("desk", &page.take("cosigner split-key"));
-    let said = machines.run("desk", "cosigner state show --home shares/cosigner-1");
-    assert!(said.contains(&format!("{}/0/3", LAST + 1)), "{said}");
+    let export_state = Page::open("docs/migrate/cosigner.md").take("systemctl");
+    let states = COSIGNERS.map(|machine| {
+        machines.run(machine, &export_state);
+        machines.path(machine, "root/state.json").display().to_string()
+    });
+    let (mut next, mut its_validator) = prepared();
+    let states = states.map(|path| format!("'{path}'")).join(" ");
+    next.run(
+        "10.0.0.11",
+        &format!("cosigner begin --home /var/lib/cosigner --state-file {states}"),
+    );
+    approve_begin(&mut next);
+    assert_signs_after(&mut its_validator, LAST + 1);
+    COSIGNERS.iter().for_each(|machine| next.stop(machine));
 
+    let mut machines = next;
     let mut page = Page::open("docs/migrate/back.md");
     machines.run("10.0.0.1", &page.take("systemctl"));
     export(&mut machines, &mut page, "10.0.0.1");
@@ -643,10 +632,11 @@ fn a_key_moves_to_other_cosigners_and_back_to_its_node() {
         machines.write("10.0.0.1", &format!("root/.gaia/{directory}/made_by_the_node"), "");
     }
     let said = machines.run("10.0.0.1", &page.take("install -m 0600"));
-    assert!(said.contains(&(LAST + 1).to_string()), "{said}");
+    assert!(said.contains(&(LAST + 2).to_string()), "{said}");
 }
 
 const PROPOSE: &str = "sudo -u cosigner cosigner propose";
+const IMPORT: &str = "sudo -u cosigner cosigner share import";
 const APPROVE: &str = "sudo -u cosigner cosigner approve";
 
 /// What a command has printed behind this word.

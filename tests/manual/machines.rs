@@ -33,7 +33,6 @@ const PRELUDE: &str = r#"
 set -euo pipefail
 sudo() { shift 2; "$@"; }
 chown() { :; }
-useradd() { :; }
 ssh() { ( cd "$MACHINES/${1#*@}/root"; shift; "$@" ) }
 scp() {
     local it host path copied=()
@@ -226,6 +225,17 @@ impl Machines {
     }
 
     /// Waits until nothing but a key is missing.
+    /// Until it holds a key that waits for its old signer, and lacks nothing else.
+    pub fn wait_for_begin(&self, machine: &str) {
+        let said = || http::get(self.ops[machine], "/readyz").map(|answer| answer.body);
+        let waits = |said: String| {
+            said.contains("ceiling_reached")
+                && !said.contains("state_fenced")
+                && !said.contains("below_threshold")
+        };
+        wait::until(PATIENCE, || tail(&self.path(machine, "log"), 30), || said().is_ok_and(waits));
+    }
+
     pub fn wait_without_key(&self, machine: &str) {
         let answer = || http::get(self.ops[machine], "/readyz");
         let log = || format!("{machine}: {}", tail(&self.path(machine, "log"), 30));
@@ -259,7 +269,7 @@ fn an_address_that_was_put_there_is_not_replaced_again() {
 
 /// A command of the unit on the page.
 fn unit_line(name: &str) -> String {
-    let unit = page::block("docs/setup.md", "# /etc/systemd/system/cosigner.service");
+    let unit = page::block("docs/install.md", "# /etc/systemd/system/cosigner.service");
     let command =
         unit.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix("=/usr/local/bin/"));
     command.unwrap().to_owned()

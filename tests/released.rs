@@ -17,7 +17,9 @@ use crate::support::process::{Process, tail};
 use crate::support::{cluster, ports};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What every home there has signed last.
+/// 0.1.0 and 0.2.0.
+const RELEASES: [&str; 2] = ["f7afe86", "fbaa0c1"];
+/// What the homes there have signed last.
 const LAST: i64 = 149;
 
 struct Released {
@@ -113,7 +115,17 @@ fn key_of(home: &Path, chain: &str) -> PublicKey {
 
 #[test]
 fn a_threshold_cluster_of_f7afe86_goes_on_with_both_chains_and_takes_its_share_files() {
-    let mut released = Released::unpack("f7afe86");
+    threshold_cluster_goes_on("f7afe86", LAST);
+}
+
+/// Its shares and one certificate were renewed, one `keys/` is encrypted, and one member was down for the last heights.
+#[test]
+fn a_threshold_cluster_of_fbaa0c1_goes_on_with_both_chains_and_takes_its_share_files() {
+    threshold_cluster_goes_on("fbaa0c1", LAST + 5);
+}
+
+fn threshold_cluster_goes_on(commit: &str, last_of_a: i64) {
+    let mut released = Released::unpack(commit);
     let homes = members(&released, "threshold");
     let [mut a, mut b] = ["old-a", "old-b"].map(|chain| asker(chain, key_of(&homes[0], chain)));
     let passphrase = released.path("passphrase");
@@ -127,29 +139,31 @@ fn a_threshold_cluster_of_f7afe86_goes_on_with_both_chains_and_takes_its_share_f
     let mut e = asker("old-e", key_of(&homes[0], "old-e"));
     released.move_to_free_ports(&homes, &[("old-a", &a), ("old-b", &b), ("old-e", &e)]);
     released.start(&homes);
-    released.assert_goes_on(&mut a, LAST);
+    released.assert_goes_on(&mut a, last_of_a);
     released.assert_goes_on(&mut b, LAST);
     let first = e.ask(&Ask::new(Kind::Precommit, 1, [9; 32]), PATIENCE);
     assert!(matches!(first, Ending::Signed(_)), "{first:?}");
 }
 
 #[test]
-fn a_cluster_around_a_key_file_of_f7afe86_goes_on() {
-    let mut released = Released::unpack("f7afe86");
-    let homes = members(&released, "whole");
-    let mut d = asker("old-d", key_of(&homes[0], "old-d"));
-    released.move_to_free_ports(&homes, &[("old-d", &d)]);
-    released.start(&homes);
-    released.assert_goes_on(&mut d, LAST);
+fn a_cluster_around_a_key_file_of_each_release_goes_on() {
+    for mut released in RELEASES.map(Released::unpack) {
+        let homes = members(&released, "whole");
+        let mut d = asker("old-d", key_of(&homes[0], "old-d"));
+        released.move_to_free_ports(&homes, &[("old-d", &d)]);
+        released.start(&homes);
+        released.assert_goes_on(&mut d, LAST);
+    }
 }
 
 #[test]
-fn a_node_alone_of_f7afe86_goes_on() {
-    let mut released = Released::unpack("f7afe86");
-    let home = [released.path("alone")];
-    let key = crate::support::key::public_of(&released.path("key-c.json"));
-    let mut c = asker("old-c", key);
-    released.move_to_free_ports(&home, &[("old-c", &c)]);
-    released.start(&home);
-    released.assert_goes_on(&mut c, LAST);
+fn a_node_alone_of_each_release_goes_on() {
+    for mut released in RELEASES.map(Released::unpack) {
+        let home = [released.path("alone")];
+        let key = crate::support::key::public_of(&released.path("key-c.json"));
+        let mut c = asker("old-c", key);
+        released.move_to_free_ports(&home, &[("old-c", &c)]);
+        released.start(&home);
+        released.assert_goes_on(&mut c, LAST);
+    }
 }

@@ -21,14 +21,14 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const SECOND: &str = "second-1";
 
 /// The key of another chain, and its validator.
-struct Second {
+pub struct Second {
     directory: PathBuf,
     seed: [u8; 32],
     asker: Asker,
 }
 
 impl Second {
-    fn new(cluster: &Cluster) -> Self {
+    pub fn new(cluster: &Cluster) -> Self {
         let directory = cluster.directory().to_owned();
         let (mut asker, seed) =
             (Asker::listen_for(SECOND), key::write_with_seed(&directory.join("second.json")));
@@ -46,7 +46,7 @@ impl Second {
         self.directory.join(name).display().to_string()
     }
 
-    fn split(&self, cluster: &Cluster, state: &[&str]) {
+    pub fn split(&self, cluster: &Cluster, state: &[&str]) {
         let list = cluster.home(1).join("cluster.toml");
         let (key, out, validator) =
             (self.path("second.json"), self.path("second"), self.asker.address());
@@ -69,7 +69,7 @@ impl Second {
         );
     }
 
-    fn import(&self, cluster: &Cluster, id: usize) -> (i32, String) {
+    pub fn import(&self, cluster: &Cluster, id: usize) -> (i32, String) {
         let file = self.path(&format!("second/cosigner-{id}.share"));
         run(
             cluster.home(id),

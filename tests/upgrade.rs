@@ -1,13 +1,15 @@
 //! A cluster that signs while its members are replaced, one after the other, by the program of this
 //! checkout, and then again by that of the release before it.
 
-use std::env;
 use std::path::PathBuf;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
+use std::{env, fs};
 
+use crate::changes::{run, signs};
+use crate::keys_while_running::Second;
 use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
 use crate::support::cluster::{Cluster, Shape, binary, command};
 use crate::support::{gave, wait};
@@ -200,4 +202,34 @@ fn every_vote_is_signed_while_the_members_are_upgraded_and_downgraded() {
 #[ignore = "needs the program of an earlier release; see scripts/test --help"]
 fn every_vote_is_signed_while_the_members_around_a_whole_key_are() {
     replaces_every_member_and_goes_back(Shape::file(3), Program::Present);
+}
+
+#[test]
+#[ignore = "needs the program of an earlier release; see scripts/test --help"]
+fn what_an_earlier_release_does_not_know_is_refused_before_anything_is_stored() {
+    let (released, mut asker) = (Program::Released.path(), Asker::listen());
+    let mut cluster = Cluster::new(
+        Shape::new(2, 3).made_by(&released).asking().validator_of_all(&asker.address()),
+    );
+    asker.verify_with(cluster.public_key());
+    [1, 2].into_iter().for_each(|id| cluster.start(id));
+    cluster.start_as(3, &released);
+    cluster.wait_all_ready();
+    cluster.wait_all_linked();
+    let stored = |id| {
+        ["cluster.toml", "cosigner.toml"].map(|file| fs::read(cluster.home(id).join(file)).unwrap())
+    };
+    let before = [1, 2, 3].map(stored);
+
+    let (code, said) = run(cluster.home(1), &["propose", "--threshold", "3", "--yes"], "");
+    assert!(code == 2 && said.contains("update member 3 first"), "{said}");
+    assert_eq!(run(cluster.home(2), &["approve", "--yes"], "").0, 2, "there is nothing to approve");
+    let second = Second::new(&cluster);
+    second.split(&cluster, &["--state-later"]);
+    let said = [1, 2, 3].map(|id| second.import(&cluster, id));
+    assert!(said[1].1.contains("member 3") && said[2].1.contains("earlier release"), "{said:?}");
+
+    assert!([1, 2, 3].map(stored) == before);
+    cluster.kill(2);
+    signs(&mut asker, 1);
 }

@@ -10,7 +10,7 @@ use super::Failure;
 use super::address::{chain_id, host_port};
 use super::leader::member;
 use super::reload::reload;
-use super::running::no_reply;
+use super::running::{no_reply, unfit};
 use crate::config::HostPort;
 use crate::home::Home;
 use crate::node::{ControlReply, ControlRequest, MadeShares, NodeCall, Reload};
@@ -146,7 +146,7 @@ pub(super) fn follow(
             Some(ControlReply::Failed { why }) => {
                 return Err(Failure::failed(format!("{why}. {after_failure}")));
             }
-            Some(ControlReply::Unfit { why }) => return Err(Failure::usage(why)),
+            Some(ControlReply::Unfit { why }) => return Err(unfit(why)),
             _ => {
                 return Err(Failure::failed(
                     "the node has stopped, or is of an earlier release: run the same command again when it runs",

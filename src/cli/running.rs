@@ -25,17 +25,22 @@ pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {
     })
 }
 
+/// A request that the node refuses.
+pub(super) fn unfit(why: String) -> Failure {
+    match why.starts_with("malformed request") {
+        true => Failure::failed(
+            "the running node is of an earlier release, which does not know this: restart it with this program",
+        ),
+        false => Failure::usage(why),
+    }
+}
+
 /// Asks the running node.
 pub(super) fn ask(home: &Home, request: &ControlRequest) -> Result<ControlReply, Failure> {
     match ask_node(home, request)
         .map_err(|why| no_reply(home, &why, "Its log shows what it does"))?
     {
-        ControlReply::Unfit { why } if why.starts_with("malformed request") => {
-            Err(Failure::failed(
-                "the running node is of an earlier release, which does not know this: restart it",
-            ))
-        }
-        ControlReply::Unfit { why } => Err(Failure::usage(why)),
+        ControlReply::Unfit { why } => Err(unfit(why)),
         ControlReply::Failed { why } => Err(Failure::failed(why)),
         reply => Ok(reply),
     }

@@ -5,11 +5,11 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::changes::{run, signs};
+use crate::changes::{run, signs, started};
 use crate::findings::blocks::{Chain, serve};
 use crate::findings::found;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::cluster::{CHAIN, Cluster, Shape, command};
 use crate::support::holders::{admit, all_reshare, told};
 use crate::support::states::Precommit;
 use crate::support::{key, ports, wait};
@@ -189,4 +189,31 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
     assert!(waits(cluster.home(1)));
     let (code, said) = begin("4", &url);
     assert!(code == 0 && said.contains("have no later vote"), "{said}");
+}
+
+#[test]
+fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    signs(&mut asker, 5);
+    cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
+    for id in cluster.ids() {
+        let mut export = command();
+        export
+            .args(["state", "export", "--disk-is-never-restored", "--home"])
+            .arg(cluster.home(id));
+        assert!(export.output().unwrap().status.success());
+    }
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+    let (code, said) = run(cluster.home(1), &["begin", "--state-height", "3"], "");
+    assert!(code == 2 && said.contains("knows of a later signature"), "{said}");
+    told(cluster.home(1), &["begin", "--state-height", "40"], "");
+    told(cluster.home(2), &["approve"], "y");
+    [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
+    assert!(told(cluster.home(3), &["state", "show"], "").contains("handed over"));
+    assert!(told(cluster.home(3), &["approve"], "y").contains("above height 40"));
+    cluster.wait_all_ready();
+    let ending = asker.ask(&Ask::new(Kind::Precommit, 40, [2; 32]), PATIENCE);
+    assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+    signs(&mut asker, 41);
 }

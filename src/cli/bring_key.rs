@@ -92,10 +92,23 @@ impl<'h> RunningMember<'h> {
         }
         let recorded = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
         let given = key.first.map_or(Past::Nothing, Past::of);
-        if given <= Past::of(&recorded)
-            && (recorded.elsewhere().is_none() || given == Past::ToldLater)
-        {
-            return Ok(());
+        match (given == Past::ToldLater, recorded.awaits_begin()) {
+            (true, true) => return Ok(()),
+            (false, false) if given <= Past::of(&recorded) && recorded.elsewhere().is_none() => {
+                return Ok(());
+            }
+            (false, false) => {}
+            (is_later, _) => {
+                let next = match is_later {
+                    true => {
+                        "it has begun here, so no other signer may use it. `cosigner state show` says where it stands"
+                    }
+                    false => "it waits: give the state of its old signer to `cosigner begin`",
+                };
+                return Err(Failure::refused(format!(
+                    "this cluster has the key of chain {chain} already, and {next}. Nothing was changed"
+                )));
+            }
         }
         Err(Failure::refused(format!(
             "this cluster has the key of chain {chain} already, and another signer may have signed with it since: {}, {}. Stop that one for good, \

@@ -18,7 +18,7 @@ use super::event::Event;
 use super::share_calls::{self, OtherMembers};
 use crate::custody::{Bytes, LastSigned};
 use crate::signing::{ChainSnapshot, Input, Starting};
-use crate::types::{ChainId, KeyId, MemberId, Threshold};
+use crate::types::{ChainId, Hrs, KeyId, MemberId, Threshold};
 use crate::watermark::{Record, Stored, Told};
 
 /// How often the others are asked while a chain waits.
@@ -76,14 +76,25 @@ pub(super) struct BeginKeeper {
     /// `None` for a node alone.
     others: Option<OtherMembers>,
     /// Held until the engine has been told: a withdrawal comes before that, or too late.
-    approved: Mutex<BTreeMap<ChainId, LastSigned>>,
+    approved: Mutex<BTreeMap<ChainId, Approved>>,
     has_approval: Notify,
     /// The chains whose validators are not dialled: they could take this signer instead of the old one.
     pub(super) not_dialled: watch::Sender<BTreeSet<ChainId>>,
 }
 
+struct Approved {
+    last: LastSigned,
+    /// The chain has begun here. Other operators are still shown the state; this member never begins with it again.
+    is_used: bool,
+}
+
 fn waits(chain: &ChainSnapshot) -> bool {
     chain.record.as_ref().is_some_and(|record| record.elsewhere().is_some())
+}
+
+/// The last signature that this member knows of.
+fn recorded(chain: &ChainSnapshot) -> Option<Hrs> {
+    chain.record.as_ref().filter(|record| !record.awaits_begin())?.hrs()
 }
 
 fn needed(chain: &ChainSnapshot) -> u16 {
@@ -132,7 +143,10 @@ impl BeginKeeper {
             for (chain, own) in &chains {
                 if waits(own) {
                     self.look(chain, own).await;
-                } else if self.not_dialled.borrow().contains(chain) {
+                    continue;
+                }
+                self.approved.lock().await.entry(chain.clone()).and_modify(|it| it.is_used = true);
+                if self.not_dialled.borrow().contains(chain) {
                     let since = *begun_at.entry(chain.clone()).or_insert_with(Instant::now);
                     let have_all =
                         self.ask_holders(chain, own).await.values().all(|it| it.signs.is_some());
@@ -159,7 +173,8 @@ impl BeginKeeper {
         let approved = self.approved.lock().await;
         let is_enough =
             |last: &&LastSigned| in_favour(last, &replies).len() + 1 >= needed(own).into();
-        let input = match approved.get(chain).filter(is_enough) {
+        let own_word = approved.get(chain).filter(|it| !it.is_used).map(|it| &it.last);
+        let input = match own_word.filter(is_enough) {
             Some(last) => Input::Begin(chain.clone(), last.mark(chain), told),
             None => Input::Follow(chain.clone(), told),
         };
@@ -169,8 +184,14 @@ impl BeginKeeper {
 
     pub(super) async fn answer(&self, BeginCall::HasBegun(chain): BeginCall) -> Option<BeginReply> {
         let own = self.chains().await.ok()?.remove(&chain)?;
-        let approved = self.approved.lock().await.get(&chain).cloned();
         let signs = !waits(&own) && own.unable.is_none();
+        let approved = self
+            .approved
+            .lock()
+            .await
+            .get(&chain)
+            .filter(|it| signs || !it.is_used)
+            .map(|it| it.last.clone());
         let stored = Stored { key: *self.keys.get(&chain)?, chain, seq: 0, record: own.record? };
         Some(BeginReply { approved, signs: stored.to_bytes().ok().filter(|_| signs).map(Bytes) })
     }
@@ -190,7 +211,8 @@ impl BeginKeeper {
         {
             let replies = self.ask_holders(&chain, &own).await;
             let approved = replies.values().filter_map(|it| it.approved.clone());
-            if let Some(last) = approved.max_by_key(|last| last.hrs) {
+            let highest = approved.max_by_key(|last| last.hrs);
+            if let Some(last) = highest.filter(|last| Some(last.hrs) >= recorded(&own)) {
                 let by = in_favour(&last, &replies);
                 return ControlReply::Beginning(Beginning {
                     chain,
@@ -216,8 +238,7 @@ impl BeginKeeper {
                 last.hrs
             ));
         }
-        let recorded = own.record.as_ref().filter(|it| !it.awaits_begin()).and_then(Record::hrs);
-        if let Some(recorded) = recorded.filter(|recorded| last.hrs < *recorded) {
+        if let Some(recorded) = recorded(&own).filter(|recorded| last.hrs < *recorded) {
             return Err(format!(
                 "this member knows of a later signature than {}: {recorded}. Give the state of the signer that was used last, or \
                  --state-height with a height that the chain has not reached",
@@ -228,7 +249,10 @@ impl BeginKeeper {
         by.push(self.me);
         by.sort_unstable();
         info!(%chain, last = %last.hrs, "the state of the old signer is approved");
-        self.approved.lock().await.insert(chain.clone(), last.clone());
+        self.approved
+            .lock()
+            .await
+            .insert(chain.clone(), Approved { last: last.clone(), is_used: false });
         self.has_approval.notify_one();
         Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))
     }

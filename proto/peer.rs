@@ -783,6 +783,7 @@ pub enum Algorithm {
     Secp256k1 = 2,
     Secp256k1eth = 3,
     MlDsa65 = 4,
+    Bls12381 = 5,
 }
 impl Algorithm {
     /// String value of the enum field names used in the ProtoBuf definition.
@@ -796,6 +797,7 @@ impl Algorithm {
             Self::Secp256k1 => "ALGORITHM_SECP256K1",
             Self::Secp256k1eth => "ALGORITHM_SECP256K1ETH",
             Self::MlDsa65 => "ALGORITHM_ML_DSA_65",
+            Self::Bls12381 => "ALGORITHM_BLS12_381",
         }
     }
     /// Creates an enum from field names used in the ProtoBuf definition.
@@ -806,6 +808,7 @@ impl Algorithm {
             "ALGORITHM_SECP256K1" => Some(Self::Secp256k1),
             "ALGORITHM_SECP256K1ETH" => Some(Self::Secp256k1eth),
             "ALGORITHM_ML_DSA_65" => Some(Self::MlDsa65),
+            "ALGORITHM_BLS12_381" => Some(Self::Bls12381),
             _ => None,
         }
     }

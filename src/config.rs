@@ -25,7 +25,9 @@ pub(crate) use error::share_alone;
 pub use key_source::{BadField, KeyFields, KeySource, Spelling, with_paths};
 pub use keys_secret::KeysSecret;
 pub use log::{LogFormat, LogLevel};
-pub use new_home::{NewChain, NewHome, NewNode, validator_table, with_tables};
+pub use new_home::{
+    BERACHAIN_RAW_BYTES, NewChain, NewHome, NewNode, is_berachain, validator_table, with_tables,
+};
 pub use read::PublicKeyText;
 pub use settings::{
     Bech32Prefix, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,

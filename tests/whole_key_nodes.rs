@@ -56,7 +56,7 @@ fn a_key_file_makes_blocks_alone() {
 #[ignore = "needs Go; see scripts/test --help"]
 fn key_files_of_other_algorithms_make_blocks_alone() {
     let known: &[Algorithm] = match version().as_str() {
-        newest if newest.starts_with("v0.40") => &Algorithm::ALL[1..],
+        newest if newest.starts_with("v0.40") => &Algorithm::ALL[1..4],
         _ => &[Algorithm::Secp256k1],
     };
     for &algorithm in known {

@@ -115,7 +115,7 @@ pub struct SignBytesResponse {
 /// with 65 bytes.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct PublicKey {
-    #[prost(oneof = "public_key::Sum", tags = "1, 2, 4, 5")]
+    #[prost(oneof = "public_key::Sum", tags = "1, 2, 3, 4, 5")]
     pub sum: ::core::option::Option<public_key::Sum>,
 }
 /// Nested message and enum types in `PublicKey`.
@@ -126,6 +126,9 @@ pub mod public_key {
         Ed25519(::prost::alloc::vec::Vec<u8>),
         #[prost(bytes, tag = "2")]
         Secp256k1(::prost::alloc::vec::Vec<u8>),
+        /// 96 bytes
+        #[prost(bytes, tag = "3")]
+        Bls12381(::prost::alloc::vec::Vec<u8>),
         #[prost(bytes, tag = "4")]
         Mldsa65(::prost::alloc::vec::Vec<u8>),
         /// 33 bytes

@@ -3,6 +3,7 @@
 //! Values here are checked when they are made and cannot be changed afterwards, so a module that
 //! receives one need not check it again. Nothing here does I/O.
 
+pub(crate) mod bls;
 mod chain;
 mod check_number;
 mod cluster;
@@ -19,6 +20,7 @@ mod text;
 mod timestamp;
 mod verify;
 
+pub use bls::{BlsKey, BlsSecret};
 pub use chain::{ChainId, ChainIdError, TypedChainIdError};
 pub use check_number::CheckNumber;
 pub use cluster::{CertificatePin, Cluster, ClusterError, ClusterKey, Member, SetupHash};

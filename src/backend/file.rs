@@ -158,7 +158,7 @@ mod tests;
 // - Ed25519: base64, in the format of tmkms (see `ed25519`).
 // - secp256k1 and secp256k1eth: 32 bytes in hex, with or without 0x; secp256k1 also in base64.
 // - ML-DSA-65: the 4032 packed bytes of FIPS 204 in base64.
-/// Length of a secp256k1 private key, in bytes.
+/// Length of a secp256k1 or BLS12-381 private key, in bytes.
 const SCALAR: usize = 32;
 
 /// Parses the text of a bare key. No error contains a value from the file.
@@ -175,6 +175,11 @@ fn parse_bare(
             NO_SCALAR,
         ),
         Algorithm::Secp256k1Eth => (hex(text), "32 bytes in hex, with 0x or without", NO_SCALAR),
+        Algorithm::Bls12381 => (
+            hex(text).or_else(|| base64(text, SCALAR)),
+            "32 bytes, big-endian, in hex, with 0x or without, or in base64",
+            "its 32 bytes are no private key of BLS12-381: the file is damaged",
+        ),
         Algorithm::MlDsa65 => (
             base64(text, PACKED_BYTES),
             "4032 bytes (FIPS 204, packed) in base64",

@@ -107,6 +107,7 @@ fn equivalent_keys(key: &PublicKey) -> impl Iterator<Item = PublicKey> {
             &[Algorithm::Secp256k1, Algorithm::Secp256k1Eth]
         }
         Algorithm::MlDsa65 => &[Algorithm::MlDsa65],
+        Algorithm::Bls12381 => &[Algorithm::Bls12381],
     };
     [bytes.to_vec(), negative].into_iter().flat_map(move |bytes| {
         algorithms
@@ -141,7 +142,7 @@ impl ServiceKey {
         if let Some(chain) = chains.chain_of(&public_key) {
             return Err(NotForService::Consensus { chain: chain.clone() });
         }
-        if public_key.algorithm() == Algorithm::MlDsa65 {
+        if matches!(public_key.algorithm(), Algorithm::MlDsa65 | Algorithm::Bls12381) {
             return Err(NotForService::Algorithm(public_key.algorithm()));
         }
         // This accepts only one encoding of each point. Another encoding could have passed the
@@ -192,7 +193,7 @@ impl<'m> ToSign<'m> {
         match algorithm {
             Algorithm::Secp256k1 => Self::Digest(Sha256::digest(message).into()),
             Algorithm::Secp256k1Eth => Self::Digest(Keccak256::digest(message).into()),
-            Algorithm::Ed25519 | Algorithm::MlDsa65 => Self::Message(message),
+            Algorithm::Ed25519 | Algorithm::MlDsa65 | Algorithm::Bls12381 => Self::Message(message),
         }
     }
 

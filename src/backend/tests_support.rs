@@ -40,6 +40,10 @@ pub(super) fn key_pair(algorithm: Algorithm, seed: u8) -> (Vec<u8>, PublicKey) {
             let point = key.verifying_key().to_sec1_point(true);
             (seed.to_vec(), point.as_bytes().to_vec())
         }
+        Algorithm::Bls12381 => {
+            let key = crate::types::BlsSecret::from_bytes(&seed).unwrap();
+            (seed.to_vec(), key.public_key().as_bytes().to_vec())
+        }
         Algorithm::MlDsa65 => {
             let key = ml_dsa::ExpandedSigningKey::<ml_dsa::MlDsa65>::from_seed(&seed.into());
             #[expect(deprecated, reason = "the form of CometBFT")]
@@ -57,13 +61,14 @@ pub(super) fn type_name(algorithm: Algorithm) -> &'static str {
         Algorithm::Secp256k1 => "Secp256k1",
         Algorithm::Secp256k1Eth => "Secp256k1eth",
         Algorithm::MlDsa65 => "MlDsa65",
+        Algorithm::Bls12381 => "Bls12_381",
     }
 }
 
 /// The text of a `priv_validator_key.json`, and the public key in it.
 pub(super) fn comet_key_file(algorithm: Algorithm, seed: u8) -> (String, PublicKey) {
     let (private, public) = key_pair(algorithm, seed);
-    let of = if algorithm == Algorithm::MlDsa65 { "cometbft" } else { "tendermint" };
+    let of = if algorithm >= Algorithm::MlDsa65 { "cometbft" } else { "tendermint" };
     let name = type_name(algorithm);
     let text = serde_json::json!({
         "address": hex::encode_upper(public.address()),

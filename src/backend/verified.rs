@@ -35,7 +35,7 @@ pub(super) fn verified(
     made: &[u8],
 ) -> Result<Signature, KeyFault> {
     let candidates: Vec<Vec<u8>> = match algorithm {
-        Algorithm::Ed25519 | Algorithm::MlDsa65 => vec![made.to_vec()],
+        Algorithm::Ed25519 | Algorithm::MlDsa65 | Algorithm::Bls12381 => vec![made.to_vec()],
         Algorithm::Secp256k1 => lower_s(made).into_iter().map(Vec::from).collect(),
         Algorithm::Secp256k1Eth => {
             let with = |pair: [u8; 64]| [0, 1].map(|v| [pair.as_slice(), &[v]].concat());

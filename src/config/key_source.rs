@@ -253,13 +253,13 @@ fn check_algorithm(backend: &str, algorithm: Algorithm) -> Result<(), BadField> 
     let problem = match (backend, algorithm) {
         ("threshold", Algorithm::Secp256k1 | Algorithm::Secp256k1Eth | Algorithm::MlDsa65) => {
             format!(
-                "only Ed25519 keys can be split, and this one is {algorithm}; use the whole key, with backend = \
+                "only Ed25519 and BLS12-381 keys can be split, and this one is {algorithm}; use the whole key, with backend = \
              \"file\", \"pkcs11\" or \"awskms\", on one node or in a cluster around it (`cosigner init \
              --cosigner …`)"
             )
         }
         // Neither modules nor emulators that could show that it works have these keys.
-        ("pkcs11" | "awskms", Algorithm::MlDsa65) => format!(
+        ("pkcs11" | "awskms", Algorithm::MlDsa65 | Algorithm::Bls12381) => format!(
             "the backend {backend} has no {algorithm} keys, only ed25519, secp256k1 and secp256k1eth; use a key file, \
              backend = \"file\", on one node or in a cluster around it"
         ),

@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 use super::Bech32Prefix;
 use super::key_source::{KeySource, ShowPin, render};
 use super::text::{joined, quoted};
-use crate::types::{ChainId, MemberId, PublicKey};
+use crate::types::{Algorithm, ChainId, MemberId, PublicKey};
 use crate::validator::Address as ValidatorAddress;
 
 const HEAD: &str = "\
@@ -84,6 +84,16 @@ pub struct NewChain {
     pub key: KeySource,
     pub public_key: Option<PublicKey>,
     pub validators: Vec<ValidatorAddress>,
+    pub algorithm: Algorithm,
+}
+
+/// Why Berachain's validators need `raw_bytes = "sign_bytes"`.
+pub const BERACHAIN_RAW_BYTES: &str =
+    "each proposal of Berachain needs two signatures over 32 raw bytes";
+
+/// Whether this is one of Berachain's networks, whose validators have BLS12-381 keys.
+pub fn is_berachain(chain: &ChainId) -> bool {
+    ["mainnet-beacon-80094", "testnet-beacon-80069"].contains(&chain.as_str())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -126,6 +136,10 @@ impl NewHome {
 }
 
 impl NewChain {
+    pub fn signs_raw_bytes(&self) -> bool {
+        self.algorithm == Algorithm::Bls12381 && is_berachain(&self.chain)
+    }
+
     pub fn render(&self) -> Zeroizing<String> {
         let chain = quoted(&self.chain);
         let about_key = match self.key {
@@ -138,7 +152,16 @@ impl NewChain {
             let pinned = pinned.base64();
             rest += &format!("public_key = \"{pinned}\"   # no other key is ever used\n");
         }
-        rest += CHAIN_DEFAULTS;
+        for line in CHAIN_DEFAULTS.split_inclusive('\n') {
+            match self.signs_raw_bytes() && line.starts_with("# raw_bytes") {
+                true => {
+                    rest += &format!(
+                        "raw_bytes = \"sign_bytes\"                 # {BERACHAIN_RAW_BYTES}\n"
+                    )
+                }
+                false => rest += line,
+            }
+        }
         let comment = if self.prefix == Bech32Prefix::default() { "# " } else { "" };
         let prefix = quoted(self.prefix.as_str());
         rest += &format!(
@@ -175,6 +198,7 @@ mod tests {
             }),
             ops_listen: "127.0.0.1:2225".parse().unwrap(),
             chain: Some(NewChain {
+                algorithm: Algorithm::Ed25519,
                 chain: ChainId::new("odd \"chain\"\\").unwrap(),
                 prefix: Bech32Prefix::default(),
                 key,

@@ -386,7 +386,9 @@ impl KeyShares<'_> {
         if settings.chains.iter().any(|known| known.id == *chain) {
             return Ok(());
         }
+        let list = self.home.cluster().map_err(text)?;
         let chain = NewChain {
+            algorithm: list.keys().get(chain).ok_or_else(|| none(chain))?.public_key.algorithm(),
             chain: chain.clone(),
             prefix: Bech32Prefix::default(),
             key: KeySource::Threshold,

@@ -169,6 +169,6 @@ const fn scheme(algorithm: Algorithm) -> SignatureScheme {
         Algorithm::Ed25519 => SignatureScheme::Ed25519,
         Algorithm::Secp256k1 => SignatureScheme::EcdsaSecp256k1,
         Algorithm::Secp256k1Eth => SignatureScheme::EcdsaSecp256k1eth,
-        Algorithm::MlDsa65 => SignatureScheme::Unknown,
+        Algorithm::MlDsa65 | Algorithm::Bls12381 => SignatureScheme::Unknown,
     }
 }

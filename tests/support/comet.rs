@@ -119,6 +119,7 @@ impl Comet {
             Algorithm::Secp256k1 => "tendermint/PubKeySecp256k1",
             Algorithm::Secp256k1Eth => "tendermint/PubKeySecp256k1eth",
             Algorithm::MlDsa65 => "cometbft/PubKeyMlDsa65",
+            Algorithm::Bls12381 => "cometbft/PubKeyBls12_381",
         });
         genesis["consensus_params"]["validator"]["pub_key_types"] = json!([algorithm.name()]);
         fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();

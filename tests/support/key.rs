@@ -44,6 +44,11 @@ pub fn write_throwaway_of(algorithm: Algorithm, path: &Path) -> PublicKey {
             let point = key.verifying_key().to_sec1_point(true);
             (seed.to_vec(), point.as_bytes().to_vec())
         }
+        Algorithm::Bls12381 => {
+            seed[0] &= 0x3f;
+            let key = cosigner::types::BlsSecret::from_bytes(&seed).unwrap();
+            (seed.to_vec(), key.public_key().as_bytes().to_vec())
+        }
         Algorithm::MlDsa65 => {
             let key = ml_dsa::ExpandedSigningKey::<ml_dsa::MlDsa65>::from_seed(&seed.into());
             #[expect(deprecated, reason = "the form of CometBFT")]
@@ -67,11 +72,12 @@ pub fn write_throwaway_of(algorithm: Algorithm, path: &Path) -> PublicKey {
 }
 
 /// CometBFT's names of the types of keys, in the order of [`Algorithm::ALL`].
-const TYPES: [(&str, &str); 4] = [
+const TYPES: [(&str, &str); 5] = [
     ("tendermint", "Ed25519"),
     ("tendermint", "Secp256k1"),
     ("tendermint", "Secp256k1eth"),
     ("cometbft", "MlDsa65"),
+    ("cometbft", "Bls12_381"),
 ];
 
 /// The public key of a key file.

@@ -14,6 +14,9 @@ use crate::types::ChainId;
 /// In front of everything that Celestia signs raw (`types/signable.go` there).
 const CELESTIA_PREFIX: &[u8] = b"COMET::RAW_BYTES::SIGN";
 
+/// The length of a SHA-256 hash.
+const HASH_BYTES: usize = 32;
+
 /// Longest raw message, in bytes.
 pub const MAX_RAW_BYTES: usize = 1024 * 1024;
 
@@ -33,7 +36,7 @@ pub enum RawMessage {
     },
 }
 
-/// Receipt: these bytes may be signed raw on their chain. They decode, however leniently, as nothing
+/// Receipt: these bytes may be signed raw on their chain. They are nothing
 /// that consensus signs on any chain, so a signature over them is worth nothing as a vote.
 ///
 /// ```
@@ -194,13 +197,16 @@ impl fmt::Debug for RawAllowed {
 /// They all begin with their own length, and go on as protobuf. So whatever begins with its own length
 /// and goes on as protobuf is refused, whichever fields it has: some decoders skip what they do not
 /// know, some also what they know with another type.
+///
+/// That would refuse one hash in 18 000, and Berachain has two signed for each proposal. So bytes of that length are refused only
+/// if CometBFT could have written them: nobody verifies a signature over bytes that he has not written himself.
 fn check(bytes: &[u8]) -> Result<(), RawRefused> {
     if bytes.len() > MAX_RAW_BYTES {
         return Err(RawRefused::TooLong { found: bytes.len() });
     }
     let mut body = bytes;
     let delimited = varint(&mut body).is_some_and(|length| length == body.len() as u64);
-    if !delimited || !is_message(body) {
+    if !delimited || !is_message(body) || (bytes.len() == HASH_BYTES && !is_canonical(body)) {
         return Ok(());
     }
     Err(RawRefused::Consensus(if proto::CanonicalVote::decode(body).is_ok() {
@@ -212,6 +218,16 @@ fn check(bytes: &[u8]) -> Result<(), RawRefused> {
     } else {
         "length-delimited protobuf message, as votes are"
     }))
+}
+
+/// Whether a vote, proposal or extension of some chain is written exactly like this.
+fn is_canonical(body: &[u8]) -> bool {
+    fn is_written_so<M: prost::Message + Default>(body: &[u8], chain: fn(&M) -> &[u8]) -> bool {
+        M::decode(body).is_ok_and(|it| !chain(&it).is_empty() && it.encode_to_vec() == body)
+    }
+    is_written_so::<proto::CanonicalVote>(body, |it| &it.chain_id)
+        || is_written_so::<proto::CanonicalProposal>(body, |it| &it.chain_id)
+        || is_written_so::<proto::CanonicalVoteExtension>(body, |it| &it.chain_id)
 }
 
 /// Whether bytes can be cut into protobuf fields. Looser than any decoder: field numbers may be 0 or

@@ -276,6 +276,7 @@ fn public_key(key: &PublicKey, version: Version) -> Vec<u8> {
     let (number, bytes) = match (key.algorithm(), version) {
         (Algorithm::Ed25519, _) => (1, key.as_bytes().to_vec()),
         (Algorithm::Secp256k1, _) => (2, key.as_bytes().to_vec()),
+        (Algorithm::Bls12381, _) => (3, key.as_bytes().to_vec()),
         (Algorithm::MlDsa65, _) => (4, key.as_bytes().to_vec()),
         (Algorithm::Secp256k1Eth, Version::V1) => (5, key.as_bytes().to_vec()),
         // Both coordinates. A key that is no point has signed nothing, and gets no further than here.

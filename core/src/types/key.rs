@@ -12,7 +12,9 @@ use ripemd::Ripemd160;
 use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
 
-/// A signature algorithm of a consensus key. Only Ed25519 can be split into shares.
+use super::BlsKey;
+
+/// A signature algorithm of a consensus key. Only Ed25519 and BLS12-381 can be split into shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Algorithm {
     /// Pure Ed25519 (RFC 8032): 32-byte keys, 64-byte signatures.
@@ -23,6 +25,8 @@ pub enum Algorithm {
     Secp256k1Eth,
     /// ML-DSA-65 (FIPS 204), pure, with an empty context: 1952-byte keys, 3309-byte signatures.
     MlDsa65,
+    /// BLS over BLS12-381, the basic scheme: 96-byte keys in G1, uncompressed; 96-byte signatures in G2.
+    Bls12381,
 }
 
 /// A consensus public key: algorithm and encoded bytes.
@@ -66,12 +70,15 @@ pub enum PublicKeyError {
 
 /// Not the name of an algorithm.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected an algorithm, ed25519, secp256k1, secp256k1eth or ml_dsa_65; found {0:?}")]
+#[error(
+    "expected an algorithm, ed25519, secp256k1, secp256k1eth, ml_dsa_65 or bls12_381; found {0:?}"
+)]
 pub struct UnknownAlgorithm(pub String);
 
 impl Algorithm {
     /// All of them.
-    pub const ALL: [Self; 4] = [Self::Ed25519, Self::Secp256k1, Self::Secp256k1Eth, Self::MlDsa65];
+    pub const ALL: [Self; 5] =
+        [Self::Ed25519, Self::Secp256k1, Self::Secp256k1Eth, Self::MlDsa65, Self::Bls12381];
 
     /// CometBFT's name of the key type (`crypto/ed25519`, `KeyType`).
     pub const fn name(self) -> &'static str {
@@ -80,6 +87,7 @@ impl Algorithm {
             Self::Secp256k1 => "secp256k1",
             Self::Secp256k1Eth => "secp256k1eth",
             Self::MlDsa65 => "ml_dsa_65",
+            Self::Bls12381 => "bls12_381",
         }
     }
 
@@ -100,6 +108,7 @@ impl Algorithm {
             Self::Ed25519 => 32,
             Self::Secp256k1 | Self::Secp256k1Eth => 33,
             Self::MlDsa65 => 1952,
+            Self::Bls12381 => 96,
         }
     }
 
@@ -109,6 +118,7 @@ impl Algorithm {
             Self::Ed25519 | Self::Secp256k1 => 64,
             Self::Secp256k1Eth => 65,
             Self::MlDsa65 => 3309,
+            Self::Bls12381 => 96,
         }
     }
 }
@@ -140,7 +150,7 @@ impl PublicKey {
     }
 
     /// Takes a key as chains, tokens and services show it: as [`PublicKey::new`], or a secp256k1 key
-    /// with both its coordinates, 65 bytes with 4 in front.
+    /// with both its coordinates, 65 bytes with 4 in front, or a compressed BLS12-381 key.
     ///
     /// # Errors
     /// [`PublicKeyError::Length`], [`PublicKeyError::NoPoint`].
@@ -151,6 +161,9 @@ impl PublicKey {
                     .map_err(|_| PublicKeyError::NoPoint(algorithm))?;
                 Self::new(algorithm, point.to_sec1_point(true).as_bytes())
             }
+            Algorithm::Bls12381 if bytes.len() == 48 => BlsKey::decode(bytes)
+                .map(|key| key.public_key())
+                .ok_or(PublicKeyError::NoPoint(algorithm)),
             _ => Self::new(algorithm, bytes),
         }
     }
@@ -159,6 +172,12 @@ impl PublicKey {
     #[must_use]
     pub fn ed25519(bytes: [u8; 32]) -> Self {
         Self { algorithm: Algorithm::Ed25519, bytes: bytes.to_vec() }
+    }
+
+    /// A BLS12-381 key, uncompressed.
+    #[must_use]
+    pub fn bls12381(bytes: [u8; 96]) -> Self {
+        Self { algorithm: Algorithm::Bls12381, bytes: bytes.to_vec() }
     }
 
     /// The key's algorithm.
@@ -188,7 +207,7 @@ impl PublicKey {
     /// The 20-byte validator address: the first 20 bytes of SHA-256 (`crypto/ed25519`, `Address`).
     pub fn address(&self) -> [u8; 20] {
         match self.algorithm {
-            Algorithm::Ed25519 | Algorithm::MlDsa65 => {
+            Algorithm::Ed25519 | Algorithm::MlDsa65 | Algorithm::Bls12381 => {
                 Sha256::digest(&self.bytes).first_chunk().copied().unwrap_or_default()
             }
             Algorithm::Secp256k1 => Ripemd160::digest(Sha256::digest(&self.bytes)).into(),
@@ -209,7 +228,7 @@ impl PublicKey {
                 let key = k256::PublicKey::from_sec1_bytes(&self.bytes).ok()?;
                 key.to_sec1_point(false).as_bytes().try_into().ok()
             }
-            Algorithm::Ed25519 | Algorithm::MlDsa65 => None,
+            Algorithm::Ed25519 | Algorithm::MlDsa65 | Algorithm::Bls12381 => None,
         }
     }
 }

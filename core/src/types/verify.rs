@@ -7,7 +7,7 @@ use ml_dsa::{EncodedVerifyingKey, MlDsa65, VerifyingKey as MlDsaKey};
 use sha2::{Digest as _, Sha256};
 use sha3::Keccak256;
 
-use super::{Algorithm, PublicKey, Signature};
+use super::{Algorithm, BlsKey, PublicKey, Signature};
 
 /// A public key, decoded and checked: verifies its signatures.
 #[derive(Clone, Debug)]
@@ -19,6 +19,7 @@ enum Decoded {
     Secp256k1(Secp256k1Key),
     Secp256k1Eth(Secp256k1Key),
     MlDsa65(Box<MlDsaKey<MlDsa65>>),
+    Bls12381(BlsKey),
 }
 
 /// The bytes are no key of their algorithm, or one that verifies what nobody signed.
@@ -34,6 +35,7 @@ impl Verifier {
             Algorithm::Secp256k1 => secp256k1(key.as_bytes()).map(Decoded::Secp256k1),
             Algorithm::Secp256k1Eth => secp256k1(key.as_bytes()).map(Decoded::Secp256k1Eth),
             Algorithm::MlDsa65 => ml_dsa(key.as_bytes()).map(Decoded::MlDsa65),
+            Algorithm::Bls12381 => BlsKey::decode(key.as_bytes()).map(Decoded::Bls12381),
         };
         decoded.map(Self).ok_or(UnfitKey(key.algorithm()))
     }
@@ -51,6 +53,7 @@ impl Verifier {
                 return self.accepts_digest(&Keccak256::digest(message).into(), signature);
             }
             (Decoded::MlDsa65(key), Algorithm::MlDsa65) => ml_dsa_accepts(key, message, bytes),
+            (Decoded::Bls12381(key), Algorithm::Bls12381) => return key.accepts(message, bytes),
             _ => None,
         };
         accepted.is_some()

@@ -45,7 +45,7 @@ impl Kind {
                 bytes: 65,
             }),
             // The settings refuse this algorithm.
-            Algorithm::MlDsa65 => {
+            Algorithm::MlDsa65 | Algorithm::Bls12381 => {
                 Err(KeyFault::Unfit(format!("{algorithm} keys are used from a file alone")))
             }
         }

@@ -20,7 +20,7 @@ const PREFIXES: [&str; 2] = ["tendermint/", "cometbft/"];
 /// The length of a seed and its public key, in bytes.
 const ED25519_BYTES: usize = 64;
 
-/// A validator's Ed25519 key, which can be split: the RFC 8032 seed, wiped when dropped, and its
+/// A validator's key that can be split: the RFC 8032 seed or the BLS key, wiped when dropped, and its
 /// public key.
 pub struct KeyFile {
     pub seed: Zeroizing<[u8; 32]>,
@@ -52,7 +52,7 @@ impl KeyFile {
         let algorithm = secret.algorithm();
         let seed = secret.seed().ok_or_else(|| {
             format!(
-                "it holds a {algorithm} key, and only Ed25519 keys can be split. Sign with the whole key instead: \
+                "it holds a {algorithm} key, and only Ed25519 and BLS12-381 keys can be split. Sign with the whole key instead: \
                  `cosigner init --backend file --algorithm {algorithm}`, with several --cosigner for a cluster around it"
             )
         })?;
@@ -84,8 +84,8 @@ pub(super) fn parse(
     let private = raw.priv_key.tag;
     let algorithm = algorithm("PrivKey", private).ok_or_else(|| {
         format!(
-            "its priv_key is of type {private:?}; keys that can be used are Ed25519, Secp256k1, Secp256k1eth and \
-             MlDsa65"
+            "its priv_key is of type {private:?}; keys that can be used are Ed25519, Secp256k1, Secp256k1eth, \
+             MlDsa65 and Bls12_381"
         )
     })?;
     if let Some(Typed { tag: public, .. }) = raw.pub_key
@@ -137,13 +137,14 @@ const fn type_name(algorithm: Algorithm) -> &'static str {
         Algorithm::Secp256k1 => "Secp256k1",
         Algorithm::Secp256k1Eth => "Secp256k1eth",
         Algorithm::MlDsa65 => "MlDsa65",
+        Algorithm::Bls12381 => "Bls12_381",
     }
 }
 
 fn secret(algorithm: Algorithm, value: &str) -> Result<Secret, String> {
     let expected = match algorithm {
         Algorithm::Ed25519 => ED25519_BYTES,
-        Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => 32,
+        Algorithm::Secp256k1 | Algorithm::Secp256k1Eth | Algorithm::Bls12381 => 32,
         Algorithm::MlDsa65 => PACKED_BYTES,
     };
     let bytes = base64_bytes(value).filter(|bytes| bytes.len() == expected);

@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 use super::ed25519::Ed25519Secret;
 use super::ml_dsa::MlDsaSecret;
 use crate::backend::{KeyFault, ToSign};
-use crate::types::{Algorithm, PublicKey, Signature};
+use crate::types::{Algorithm, BlsSecret, PublicKey, Signature};
 
 pub(super) enum Secret {
     /// Signs with RFC 8032.
@@ -18,10 +18,12 @@ pub(super) enum Secret {
     Secp256k1Eth(SigningKey),
     /// Signs with FIPS 204, without randomness and context.
     MlDsa65(Box<MlDsaSecret>),
+    /// Signs with the basic scheme of BLS.
+    Bls12381(BlsSecret),
 }
 
 impl Secret {
-    /// Parses the seed of an Ed25519 key, the scalar of an ECDSA key (wiped by k256), or a packed
+    /// Parses the seed of an Ed25519 key, the scalar of an ECDSA key (wiped by k256) or a BLS key, or a packed
     /// ML-DSA key. Returns `None` for bytes that are no private key of this algorithm.
     pub(super) fn from_bytes(algorithm: Algorithm, bytes: &[u8]) -> Option<Self> {
         match algorithm {
@@ -31,6 +33,7 @@ impl Secret {
             Algorithm::Secp256k1 => SigningKey::from_slice(bytes).ok().map(Self::Secp256k1),
             Algorithm::Secp256k1Eth => SigningKey::from_slice(bytes).ok().map(Self::Secp256k1Eth),
             Algorithm::MlDsa65 => MlDsaSecret::from_packed(bytes).map(Box::new).map(Self::MlDsa65),
+            Algorithm::Bls12381 => BlsSecret::from_bytes(bytes).map(Self::Bls12381),
         }
     }
 
@@ -40,6 +43,7 @@ impl Secret {
             Self::Secp256k1(_) => Algorithm::Secp256k1,
             Self::Secp256k1Eth(_) => Algorithm::Secp256k1Eth,
             Self::MlDsa65(_) => Algorithm::MlDsa65,
+            Self::Bls12381(_) => Algorithm::Bls12381,
         }
     }
 
@@ -52,6 +56,7 @@ impl Secret {
                 PublicKey::new(self.algorithm(), point.as_bytes()).ok()
             }
             Self::MlDsa65(key) => key.public_key(),
+            Self::Bls12381(key) => Some(key.public_key()),
         }
     }
 
@@ -74,6 +79,7 @@ impl Secret {
             (Self::MlDsa65(key), ToSign::Message(message)) => {
                 key.sign(message).ok_or(KeyFault::BadSignature)?
             }
+            (Self::Bls12381(key), ToSign::Message(message)) => key.sign(message).to_vec(),
             (_, ToSign::Digest(_)) => {
                 return Err(KeyFault::Unfit("it signs no digests".to_owned()));
             }
@@ -84,10 +90,11 @@ impl Secret {
         Ok(Signature::new(self.algorithm(), bytes))
     }
 
-    /// The seed of RFC 8032, if there is one. Only such a key can be split.
+    /// The seed of RFC 8032, or the number that a BLS key is. Only such a key can be split.
     pub(super) fn seed(&self) -> Option<Zeroizing<[u8; 32]>> {
         match self {
             Self::Ed25519(key) => key.seed(),
+            Self::Bls12381(key) => Some(key.to_bytes()),
             Self::Secp256k1(_) | Self::Secp256k1Eth(_) | Self::MlDsa65(_) => None,
         }
     }

@@ -139,7 +139,7 @@ fn another_key_than_expected_is_refused_with_both() {
 
 #[test]
 fn what_is_no_ed25519_key_is_refused_by_its_name_or_length() {
-    for name in ["tendermint/PrivKeyRsa", "cometbft/PrivKeyBls12_381"] {
+    for name in ["tendermint/PrivKeyRsa", "tendermint/PrivKeySr25519"] {
         assert!(refusal(&json(name), None).contains(name));
     }
     assert!(refusal(&BASE64.encode([1; 33]), None).contains("base64 of 33 bytes"));
@@ -176,7 +176,7 @@ fn forms(algorithm: Algorithm) -> Vec<String> {
     let mut forms = vec![json, other.replace("other/", "cometbft/")];
     let (base64, hex) = (BASE64.encode(&private), hex::encode(&private));
     match algorithm {
-        Algorithm::Ed25519 | Algorithm::MlDsa65 => forms.push(base64),
+        Algorithm::Ed25519 | Algorithm::MlDsa65 | Algorithm::Bls12381 => forms.push(base64),
         // `xxd -p` breaks lines after 60 digits.
         Algorithm::Secp256k1 => {
             let (first, second) = hex.split_at(60);

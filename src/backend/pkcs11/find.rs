@@ -165,6 +165,7 @@ const fn kind_of(algorithm: Algorithm) -> &'static str {
         Algorithm::Ed25519 => "an Ed25519 key (CKK_EC_EDWARDS)",
         Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => "a secp256k1 key (CKK_EC)",
         Algorithm::MlDsa65 => "an ML-DSA key (CKK_ML_DSA)",
+        Algorithm::Bls12381 => "a BLS12-381 key",
     }
 }
 
@@ -177,7 +178,7 @@ impl KeyAttributes {
                 self.key_type == Some(KeyType::EC) && is_secp256k1(parameters)
             }
             // The settings refuse this algorithm.
-            Algorithm::MlDsa65 => false,
+            Algorithm::MlDsa65 | Algorithm::Bls12381 => false,
         }
     }
 
@@ -243,7 +244,7 @@ pub(super) fn key_of_point(algorithm: Algorithm, point: &[u8]) -> Option<PublicK
         Algorithm::Ed25519 => &[32],
         // Either both coordinates, or one and the sign of the other.
         Algorithm::Secp256k1 | Algorithm::Secp256k1Eth => &[65, 33],
-        Algorithm::MlDsa65 => &[],
+        Algorithm::MlDsa65 | Algorithm::Bls12381 => &[],
     };
     let wrapped = |length: u8| point.strip_prefix(&[OCTET_STRING, length]);
     let bare = |length: u8| {

@@ -122,6 +122,7 @@ impl NewKey<'_> {
             // The member list has it.
             public_key: None,
             validators: self.args.validators.clone(),
+            algorithm: self.public_key.algorithm(),
         }
     }
 

@@ -8,6 +8,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
 use crate::cli::state::{AWAITS_BEGIN, is_floor};
+use crate::config::BERACHAIN_RAW_BYTES;
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::validator::Address;
@@ -27,8 +28,14 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
         Some(hrs) => format!("{hrs}: nothing below is signed"),
         None => "never signed: the first signature may be at any height".to_owned(),
     };
+    let raw_bytes = match key.settings().signs_raw_bytes() {
+        true => {
+            format!("raw bytes   are signed (raw_bytes = \"sign_bytes\"): {BERACHAIN_RAW_BYTES}\n")
+        }
+        false => String::new(),
+    };
     format!(
-        "chain       {chain}\npublic key  {}\n{algorithm}{}watermark   {watermark}\n",
+        "chain       {chain}\npublic key  {}\n{algorithm}{}watermark   {watermark}\n{raw_bytes}",
         BASE64.encode(public_key.as_bytes()),
         describe(public_key, &key.args.bech32_prefix)
     )

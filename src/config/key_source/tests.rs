@@ -107,8 +107,8 @@ fn reads_the_algorithm_of_a_whole_key_in_both_spellings() {
         assert_eq!(source(backend).algorithm(), Algorithm::Ed25519);
         for algorithm in Algorithm::ALL {
             let text = format!("{backend}, algorithm = \"{algorithm}\"");
-            if algorithm == Algorithm::MlDsa65 && backend != file {
-                refused(&text, &["ml_dsa_65", "use a key file", "backend = \"file\""]);
+            if matches!(algorithm, Algorithm::MlDsa65 | Algorithm::Bls12381) && backend != file {
+                refused(&text, &[algorithm.name(), "use a key file", "backend = \"file\""]);
                 continue;
             }
             let read = source(&text);

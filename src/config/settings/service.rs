@@ -135,7 +135,7 @@ fn service_key(
         }
     };
     let algorithm = source.algorithm();
-    if algorithm == Algorithm::MlDsa65 {
+    if matches!(algorithm, Algorithm::MlDsa65 | Algorithm::Bls12381) {
         return Err(key_line.refuse(format_args!(
             "service key {id:?} has algorithm = \"{algorithm}\"; the service signs with \"ed25519\", \
              \"secp256k1\" and \"secp256k1eth\""

@@ -124,6 +124,7 @@ pub fn public_key(reply: Option<Sum>) -> Result<PublicKey, Fault> {
     let old = match (response.pub_key.as_ref().and_then(|key| key.sum.as_ref()), algorithm) {
         (Some(PublicKeySum::Ed25519(bytes)), Algorithm::Ed25519)
         | (Some(PublicKeySum::Secp256k1(bytes)), Algorithm::Secp256k1)
+        | (Some(PublicKeySum::Bls12381(bytes)), Algorithm::Bls12381)
         | (Some(PublicKeySum::Mldsa65(bytes)), Algorithm::MlDsa65)
         | (Some(PublicKeySum::Secp256k1eth(bytes)), Algorithm::Secp256k1Eth) => bytes,
         // v2 has another number for it.
@@ -230,6 +231,9 @@ fn valid(key: &PublicKey, message: &[u8], signature: &[u8]) -> bool {
             let digest = Keccak256::digest(message);
             signature.split_last().is_some_and(|(v, pair)| ecdsa(key, &digest, pair, Some(*v)))
         }
+        // CometBFT's own vectors stand for this one.
+        Algorithm::Bls12381 => crate::types::BlsKey::decode(key.as_bytes())
+            .is_some_and(|key| key.accepts(message, signature)),
         Algorithm::MlDsa65 => {
             let key = EncodedVerifyingKey::<MlDsa65>::try_from(key.as_bytes()).ok();
             let signature = ml_dsa::Signature::<MlDsa65>::try_from(signature).ok();

@@ -118,6 +118,7 @@ pub(super) fn encode_signature(signature: &Signature) -> Result<pb::Signature, W
         Algorithm::Secp256k1 => pb::Algorithm::Secp256k1,
         Algorithm::Secp256k1Eth => pb::Algorithm::Secp256k1eth,
         Algorithm::MlDsa65 => pb::Algorithm::MlDsa65,
+        Algorithm::Bls12381 => pb::Algorithm::Bls12381,
     };
     Ok(pb::Signature { algorithm: algorithm.into(), bytes: signature.as_bytes().to_vec() })
 }
@@ -129,6 +130,7 @@ pub(super) fn decode_signature(signature: pb::Signature) -> Result<Signature, Wi
         Ok(pb::Algorithm::Secp256k1) => Algorithm::Secp256k1,
         Ok(pb::Algorithm::Secp256k1eth) => Algorithm::Secp256k1Eth,
         Ok(pb::Algorithm::MlDsa65) => Algorithm::MlDsa65,
+        Ok(pb::Algorithm::Bls12381) => Algorithm::Bls12381,
         Ok(pb::Algorithm::Unspecified) | Err(_) => {
             let value = signature.algorithm;
             return Err(WireError::UnknownValue { field: "signature algorithm", value });

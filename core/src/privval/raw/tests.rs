@@ -1,11 +1,14 @@
 //! What is let pass as raw bytes, and what never is.
 
+use std::collections::BTreeSet;
+
 use proptest::prelude::*;
 use prost::encoding::{decode_varint, encode_varint};
 
 use super::*;
 use crate::privval::fixtures::{any_fields, precommit};
-use crate::privval::{extension_sign_bytes, sign_bytes};
+use crate::privval::{Fields, Vote, VoteKind, extension_sign_bytes, sign_bytes};
+use crate::types::{Height, Round, Timestamp};
 
 const V1: Dialect = Dialect {
     version: super::super::Version::V1,
@@ -126,6 +129,59 @@ fn lets_pass_what_has_another_length_or_is_no_protobuf() {
     for bytes in [&[1, 0x0e][..], &[1, 0x0f], &[3, 0x0a, 9, 0], &[2, 8, 0x80], &[3, 0x09, 0, 0]] {
         assert!(plain(bytes).is_ok(), "{bytes:02x?}");
     }
+}
+
+#[test]
+fn of_32_bytes_refuses_the_nil_votes_of_every_chain_id_that_has_such() {
+    // Each byte of the chain id takes one from the timestamp, or from height and round.
+    let numbers =
+        |most: u32| (0..=most).map(|bytes| if bytes == 0 { 0 } else { 1 << (7 * (bytes - 1)) });
+    let mut lengths = BTreeSet::new();
+    for length in 1..=50 {
+        let chain = ChainId::new("m".repeat(length)).unwrap();
+        for (seconds, nanos) in
+            numbers(6).flat_map(|seconds| numbers(5).map(move |nanos| (seconds, nanos)))
+        {
+            for (kind, round) in
+                [(VoteKind::Prevote, 0), (VoteKind::Precommit, 0), (VoteKind::Precommit, 1)]
+            {
+                let timestamp = Timestamp::new(seconds, i32::try_from(nanos).unwrap()).unwrap();
+                let (height, round) = (Height::new(7).unwrap(), Round::new(round).unwrap());
+                let vote = sign_bytes(
+                    &chain,
+                    &Fields::Vote(Vote { kind, height, round, block_id: None, timestamp }),
+                );
+                if vote.len() == 32 {
+                    assert_eq!(
+                        plain(&vote),
+                        Err(RawRefused::Consensus("canonical vote")),
+                        "{chain}"
+                    );
+                    lengths.insert(length);
+                }
+            }
+        }
+    }
+    assert_eq!(
+        lengths,
+        (1..=16).filter(|length| *length != 15).collect(),
+        "no timestamp has one byte"
+    );
+    let extension =
+        extension_sign_bytes(&chain(), Height::new(7).unwrap(), Round::new(0).unwrap(), b"6bytes");
+    assert!(extension.len() == 32 && plain(&extension).is_err());
+}
+
+#[test]
+fn of_32_bytes_lets_the_hashes_pass_that_only_look_like_protobuf() {
+    let hashes =
+        (0..200_000_u32).map(|number| <[u8; 32]>::from(Sha256::digest(number.to_be_bytes())));
+    let alike: Vec<[u8; 32]> =
+        hashes.filter(|hash| hash[0] == 31 && is_message(&hash[1..])).collect();
+    assert!(alike.len() > 3, "{}", alike.len());
+    assert!(alike.iter().all(|hash| plain(hash).is_ok()));
+    // One byte longer, the same is refused.
+    assert!(plain(&[&[32, 0x03], &alike[0][1..]].concat()).is_err());
 }
 
 #[test]
@@ -271,7 +327,8 @@ proptest! {
         fields.sort_by_key(|field| {
             <[u8; 32]>::from(Sha256::digest(format!("{seed} {field:?}")))
         });
-        prop_assert!(plain(&join(&fields, &more)).is_err());
+        let joined = join(&fields, &more);
+        prop_assert!(joined.len() == HASH_BYTES || plain(&joined).is_err());
     }
 
     #[test]
@@ -284,7 +341,7 @@ proptest! {
             let place = place.index(damaged.len());
             damaged[place] ^= 1 << bit;
         }
-        if is_of_its_own_length(&damaged) && is_taken_for_consensus(&damaged) {
+        if damaged.len() != HASH_BYTES && is_of_its_own_length(&damaged) && is_taken_for_consensus(&damaged) {
             prop_assert!(plain(&damaged).is_err());
         }
     }
@@ -302,7 +359,7 @@ proptest! {
     fn what_passes_is_signed_as_it_is(bytes in proptest::collection::vec(any::<u8>(), 0..300)) {
         if let Ok(allowed) = plain(&bytes) {
             prop_assert_eq!(allowed.as_bytes(), &bytes);
-            prop_assert!(!(is_of_its_own_length(&bytes) && is_taken_for_consensus(&bytes)));
+            prop_assert!(bytes.len() == HASH_BYTES || !(is_of_its_own_length(&bytes) && is_taken_for_consensus(&bytes)));
         }
     }
 }

@@ -21,7 +21,7 @@ impl PublicKey {
         let name = match self.algorithm() {
             Algorithm::Ed25519 => AMINO_ED25519,
             Algorithm::Secp256k1 => AMINO_SECP256K1,
-            Algorithm::Secp256k1Eth | Algorithm::MlDsa65 => return None,
+            Algorithm::Secp256k1Eth | Algorithm::MlDsa65 | Algorithm::Bls12381 => return None,
         };
         Some(encoded(prefix, "valconspub", &[name.as_slice(), self.as_bytes()].concat()))
     }
@@ -33,6 +33,7 @@ impl PublicKey {
             Algorithm::Ed25519 => "/cosmos.crypto.ed25519.PubKey",
             Algorithm::Secp256k1 => "/cosmos.crypto.secp256k1.PubKey",
             Algorithm::Secp256k1Eth => "/cosmos.evm.crypto.v1.ethsecp256k1.PubKey",
+            Algorithm::Bls12381 => "/cosmos.crypto.bls12_381.PubKey",
             Algorithm::MlDsa65 => return None,
         };
         Some(format!(r#"{{"@type":"{name}","key":"{}"}}"#, self.base64()))
@@ -47,6 +48,7 @@ impl PublicKey {
             Algorithm::Secp256k1Eth if v2 => "cometbft/PubKeySecp256k1eth",
             Algorithm::Secp256k1Eth => "tendermint/PubKeySecp256k1eth",
             Algorithm::MlDsa65 => "cometbft/PubKeyMlDsa65",
+            Algorithm::Bls12381 => "cometbft/PubKeyBls12_381",
         };
         format!(r#"{{"type":"{name}","value":"{}"}}"#, self.base64())
     }

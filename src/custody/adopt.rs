@@ -136,6 +136,10 @@ impl Shard {
         Self { chain: chain.clone(), member, share: None, public, own: None }
     }
 
+    pub const fn chain(&self) -> &ChainId {
+        &self.chain
+    }
+
     #[must_use]
     pub fn with(self, own: Brought) -> Self {
         Self { own: Some(own), ..self }

@@ -236,7 +236,12 @@ impl ControlHandler {
                 why: "this node signs alone: it has no shares".to_owned(),
             };
         };
-        info!(order = ?request, "new shares requested");
+        match &request {
+            ControlRequest::AdoptShard(shard) => {
+                info!(order = "AdoptShard", chain = %shard.chain(), "new shares requested")
+            }
+            _ => info!(order = ?request, "new shares requested"),
+        }
         let (replies, mut queue) = unbounded_channel();
         // What was begun goes on if the client leaves.
         let reloader = self.keepers.reloader.clone();

@@ -41,7 +41,7 @@ pub(super) enum PinError {
         owner: Option<MemberId>,
     },
     #[error(
-        "the caller's certificate {0} is not another member's; if one was renewed, run `cosigner certificate accept` here"
+        "the caller's certificate {0} is not another member's; if a machine joins or a certificate is renewed, approve that, or run `cosigner certificate accept` here"
     )]
     UnknownPeer(CertificatePin),
     /// A renewed member has another certificate now.

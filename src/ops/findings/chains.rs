@@ -54,6 +54,7 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
         let finding = match all.clone().find(is_ours) {
             _ if view.statuses().all(has_none) => None,
             Some(validator) => Some(away(String::new(), validator)),
+            None if view.of_chain(chain).any(|(_, it)| it.awaits_begin()) => None,
             None if all_answer && all.count() > 0 => Some(Finding::warning(
                 "validator_away",
                 format!("chain {chain}: no member has a [[validator]] for it"),

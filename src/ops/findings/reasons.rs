@@ -38,11 +38,8 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
     let reason = NotReady::of(line.word);
     let (meaning, remedy) = reason.map_or(("it is not ready", "read its log"), in_words);
     let handed_over = line.chain.filter(|it| it.ceiling == HANDED_OVER);
-    let is_unused = |it: &ChainStatus| {
-        it.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX)
-    };
-    let awaits_begin =
-        reason == Some(NotReady::CeilingReached) && handed_over.is_some_and(is_unused);
+    let awaits_begin = reason == Some(NotReady::CeilingReached)
+        && line.chain.is_some_and(ChainStatus::awaits_begin);
     let meaning = if awaits_begin {
         "holds the key, and signs nothing before `cosigner begin`"
     } else {

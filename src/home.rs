@@ -29,6 +29,7 @@ pub use incarnation_store::{
 };
 pub use key_shares::{
     KeyShares, KnownShares, PresentShares, RunningHome, StoredShares, generation_of,
+    lowest_of_first_share,
 };
 pub use keys_secret::{open_keys, read_keys_secret};
 pub use load::{

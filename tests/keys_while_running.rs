@@ -3,17 +3,19 @@
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use cosigner::config::{parse_cluster, render_cluster};
 use cosigner::types::{ChainId, Threshold};
+use cosigner::watermark::peek;
 
 use crate::begin::{wait_proven, waits};
 use crate::changes::{run, signs, started, while_voting};
+use crate::findings::found;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::holders::{reload, told};
+use crate::support::holders::{leave, reload, told};
 use crate::support::key;
 use crate::support::states::Precommit;
 
@@ -140,6 +142,8 @@ fn a_key_that_waits_disturbs_no_other_chain() {
         assert!(second.import_all(&cluster).contains("run `cosigner begin`"));
         cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
         assert!(cluster.ids().into_iter().all(|id| waits(cluster.home(id))));
+        found(&cluster, 1, "ceiling_reached");
+        assert!(!cluster.status(1).to_string().contains("validator_away"));
         told(cluster.home(3), &["begin", "--state-height", "800000"], "");
         told(cluster.home(1), &["approve"], "y");
         second.refuses(800_000);
@@ -227,4 +231,43 @@ fn a_member_that_has_lost_one_of_two_shares_starts_with_the_other() {
     cluster.wait_ready(3);
     cluster.kill(1);
     signs(&mut asker, 2);
+}
+
+#[test]
+fn a_whole_key_that_has_left_the_list_is_over_when_it_comes_back_split_for_other_members() {
+    [false, true].into_iter().for_each(comes_back_split);
+}
+
+fn comes_back_split(is_stopped: bool) {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    let second = Second::new(&cluster);
+    let settings = [1, 2, 3].map(|id| cluster.home(id).join("cosigner.toml"));
+    let before = settings.each_ref().map(|file| fs::read(file).unwrap());
+    (1..=3).for_each(|id| drop(second.name_whole(&cluster, id, "second.json", "5")));
+    for (id, (file, before)) in (1..).zip(settings.iter().zip(before)) {
+        fs::write(file, before).unwrap();
+        reload(&cluster, id);
+        cluster.terminate(id);
+        told(cluster.home(id), &["member", "drop-key", SECOND], SECOND);
+        cluster.start(id);
+        cluster.wait_all_ready();
+    }
+    leave(&mut cluster, &[3]);
+    second.name_whole(&cluster, 1, "second.json", "50");
+    let (code, said) = second.name_whole(&cluster, 2, "second.json", "50");
+    assert!(code == 1 && said.contains("has left its member list"), "{said}");
+
+    second.split(&cluster, &["--state-height", "50"]);
+    let (chain, key) =
+        (ChainId::new(SECOND).unwrap(), key::public_of(&second.directory.join("second.json")).id());
+    let lowest =
+        |home: &Path| peek(&home.join("state/watermarks"), &chain, &key).unwrap().record.lowest();
+    assert_eq!(lowest(cluster.home(1)), 0);
+    for id in [1, 2] {
+        if is_stopped {
+            cluster.terminate(id);
+        }
+        assert_eq!(second.import(&cluster, id).0, 0);
+    }
+    assert_eq!([1, 2].map(|id| lowest(cluster.home(id))), [1, 1]);
 }

@@ -44,6 +44,12 @@ pub fn generation_of(cluster: &Cluster, chain: &ChainId) -> Option<Generation> {
     Some(Generation { number: key.generation, setup: cluster.key_hash(chain)? })
 }
 
+/// I1: a key that is split for other members than at first may have been whole here, for those before. That is over, also if older
+/// settings come back: a whole key has the generation 0.
+pub fn lowest_of_first_share(list: &Cluster, key: &ClusterKey) -> u32 {
+    u32::from(list.name().is_some() && key.threshold.is_some())
+}
+
 const LATER: &str = "later shares are in force by now";
 
 /// What a node keeps of its open `keys/`.
@@ -157,8 +163,7 @@ impl KeyShares<'_> {
     ) -> Result<Generation, String> {
         let (cluster, chain) = (self.home.cluster().map_err(text)?, key.chain.clone());
         if !cluster.keys().contains_key(&chain) {
-            self.check_return(&cluster, &key)?;
-            self.begin_watermark(&key, first, now)?;
+            self.begin_key(&cluster, &key, first, now)?;
         }
         // I1: of all generations of which this member gives shares, two signing sets must have a member in common.
         let known = self.known(&cluster, &chain)?.held.into_values();
@@ -196,7 +201,7 @@ impl KeyShares<'_> {
             Some(_) => return Err(format!("has another key for chain {chain}")),
             None => {
                 self.check_whole(&cluster, &key)?;
-                self.begin_watermark(&key, first, now)?;
+                self.begin_key(&cluster, &key, first, now)?;
                 let list = render_cluster(&cluster.with_key(key).map_err(text)?);
                 replace(&self.home.cluster_toml(), list.as_bytes()).map_err(text)?;
             }
@@ -205,18 +210,12 @@ impl KeyShares<'_> {
         Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
     }
 
-    /// I6: a split key does not become a whole one with fewer approvals, and one that has left the list does not come back for other
-    /// members. I7: all members approve its use.
+    /// I6: a split key does not become a whole one with fewer approvals. I7: all members approve its use.
     fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
-        let ClusterKey { chain, public_key, .. } = key;
-        let stored = recorded(self.home, chain, &public_key.id())?;
-        let has_left =
-            stored.is_some_and(|it| it.record.elsewhere().is_some() && !it.record.awaits_begin());
-        if self.keystore.knows(chain, public_key).map_err(text)?
-            || (has_left && cluster.name().is_some())
-        {
+        if self.keystore.knows(&key.chain, &key.public_key).map_err(text)? {
             return Err(format!(
-                "this key of chain {chain} was split in this cluster, or has left its list before the members changed: make a new cluster for it"
+                "this key of chain {} was split in this cluster: as a whole key it needs a new one",
+                key.chain
             ));
         }
         if !cluster.signers().iter().eq(cluster.members().keys()) {
@@ -232,7 +231,11 @@ impl KeyShares<'_> {
     /// shares from before would not count as former ones, and could sign beside the new ones.
     fn check_return(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
         let last = self.keystore.last_in_force(&key.chain, &key.public_key).map_err(text)?;
-        if last.is_none_or(|last| cluster.name().is_none() && last <= key.generation) {
+        // Of a key that was whole there is no share, only its watermark.
+        let stored = recorded(self.home, &key.chain, &key.public_key.id())?;
+        let is_out = |Stored { record, .. }| record.elsewhere().is_some() && !record.awaits_begin();
+        let has_left = last.is_some() || (key.threshold.is_none() && stored.is_some_and(is_out));
+        if !has_left || (cluster.name().is_none() && last <= Some(key.generation)) {
             return Ok(());
         }
         Err(format!(
@@ -346,13 +349,15 @@ impl KeyShares<'_> {
         self.keystore.set_unsettled(chain, None).map_err(text)
     }
 
-    /// A watermark that is there is only raised (I2).
-    fn begin_watermark(
+    /// Makes the watermark of a key that is not in the list. One that is there is only raised (I2).
+    fn begin_key(
         &self,
+        cluster: &Cluster,
         listed: &ClusterKey,
         first: &Record,
         now: UnixMillis,
     ) -> Result<(), String> {
+        self.check_return(cluster, listed)?;
         let (chain, key) = (&listed.chain, listed.public_key.id());
         let Some(Stored { record: own, .. }) = recorded(self.home, chain, &key)? else {
             return self.write_watermark(chain, &key, true, first);
@@ -362,7 +367,9 @@ impl KeyShares<'_> {
         let is_left_out = listed.generation == 1 && own.elsewhere() == Some(Elsewhere::LeftOut);
         let kept = own.elsewhere().filter(|_| !is_left_out || first.hrs() < own.hrs());
         let merged = merge(Some(&own), [first.mark()], now).unwrap_or_else(|| own.clone());
-        let record = merged.with_elsewhere(kept.or(first.elsewhere()));
+        let record = merged
+            .with_elsewhere(kept.or(first.elsewhere()))
+            .with_lowest(lowest_of_first_share(cluster, listed));
         if record == own { Ok(()) } else { self.write_watermark(chain, &key, false, &record) }
     }
 

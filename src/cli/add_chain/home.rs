@@ -11,7 +11,7 @@ use crate::cli::state::TAKEN_BACK;
 use crate::cli::{Failure, note};
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
 use crate::frost::SigningShare;
-use crate::home::{Home, LoadError, TakenState, open_keys, take_state};
+use crate::home::{Home, LoadError, TakenState, lowest_of_first_share, open_keys, take_state};
 use crate::keystore::Keystore;
 use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
 use crate::watermark::{Fault, FileError, Record, Stored, WatermarkFile, peek};
@@ -187,7 +187,13 @@ impl TakenHome {
         if share.is_some() {
             self.check_generation(chain, listed)?;
         }
-        let watermark = self.watermark(chain, &key, floor, was_served)?;
+        let watermark = self.watermark(
+            chain,
+            &key,
+            floor,
+            was_served,
+            lowest_of_first_share(&self.list, listed),
+        )?;
         let list = takes_over.then(|| list_text.to_owned());
         Ok(Change { home: self, chain: chain.clone(), key, watermark, share, list, settings })
     }
@@ -257,6 +263,7 @@ impl TakenHome {
         key: &KeyId,
         floor: Floor,
         known: bool,
+        lowest: u32,
     ) -> Result<Option<(Watermark, Record)>, Failure> {
         let (floor, may_create) = match floor {
             Floor::Unknown => (None, false),
@@ -268,10 +275,13 @@ impl TakenHome {
             (Ok(Stored { record, .. }), Some(floor)) if floor.awaits_begin() => {
                 let elsewhere = record.elsewhere().or(floor.elsewhere());
                 let higher = if floor.hrs() > record.hrs() { floor } else { record };
-                Ok(Some((Watermark::Raise, higher.with_elsewhere(elsewhere))))
+                Ok(Some((Watermark::Raise, higher.with_elsewhere(elsewhere).with_lowest(lowest))))
             }
             (Ok(stored), Some(floor)) if floor.hrs() > stored.record.hrs() => {
-                Ok(Some((Watermark::Raise, floor)))
+                Ok(Some((Watermark::Raise, floor.with_lowest(lowest))))
+            }
+            (Ok(Stored { record, .. }), _) if record.lowest() < lowest => {
+                Ok(Some((Watermark::Raise, record.with_lowest(lowest))))
             }
             (Ok(_), _) => Ok(None),
             (Err(error), Some(floor)) if may_create && is_missing(&error) => {

@@ -237,7 +237,7 @@ pub mod carried {
         Named(::prost::alloc::vec::Vec<u8>),
     }
 }
-/// Where the key is whole: asks for the approval of these bytes to the sender.
+/// Where the key is whole: asks for the approval of these bytes to the sender. Where it is a split BLS key: for shares.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ApprovalRequest {
     /// 16 bytes.
@@ -273,7 +273,7 @@ pub struct RawShareRequest {
     /// 32 bytes.
     #[prost(bytes = "vec", tag = "4")]
     pub setup: ::prost::alloc::vec::Vec<u8>,
-    /// 1 to 16, each id once.
+    /// 1 to 16, each id once; none for a BLS key.
     #[prost(message, repeated, tag = "7")]
     pub sets: ::prost::alloc::vec::Vec<SigningSet>,
     #[prost(oneof = "raw_share_request::Message", tags = "5, 6")]
@@ -307,7 +307,7 @@ pub struct RawAnswer {
     /// At most 16.
     #[prost(uint32, repeated, tag = "2")]
     pub sets: ::prost::alloc::vec::Vec<u32>,
-    #[prost(oneof = "raw_answer::Body", tags = "3, 4, 5")]
+    #[prost(oneof = "raw_answer::Body", tags = "3, 4, 5, 6")]
     pub body: ::core::option::Option<raw_answer::Body>,
 }
 /// Nested message and enum types in `RawAnswer`.
@@ -321,6 +321,9 @@ pub mod raw_answer {
         Refused(::prost::alloc::string::String),
         #[prost(enumeration = "super::Failure", tag = "5")]
         Failed(i32),
+        /// 96 bytes.
+        #[prost(bytes, tag = "6")]
+        BlsShare(::prost::alloc::vec::Vec<u8>),
     }
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
@@ -423,7 +426,7 @@ pub struct Answer {
     /// At most 48.
     #[prost(uint32, repeated, tag = "2")]
     pub sets: ::prost::alloc::vec::Vec<u32>,
-    #[prost(oneof = "answer::Body", tags = "3, 4, 5, 6")]
+    #[prost(oneof = "answer::Body", tags = "3, 4, 5, 6, 7")]
     pub body: ::core::option::Option<answer::Body>,
 }
 /// Nested message and enum types in `Answer`.
@@ -438,7 +441,16 @@ pub mod answer {
         Failed(i32),
         #[prost(message, tag = "6")]
         Approval(super::Approval),
+        #[prost(message, tag = "7")]
+        BlsShares(super::BlsShares),
     }
+}
+/// Signatures with a member's share of a BLS key.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct BlsShares {
+    /// 96 bytes each: of the vote, then of the extension and of its bytes without replay protection, if there are such.
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    pub shares: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Approval {

@@ -19,7 +19,7 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
-use crate::frost::SigningShare;
+use crate::key_share::KeyShare;
 use crate::store::{Batch, StoreError};
 use crate::types::{
     ChainId, Cluster, ClusterKey, MemberId, PublicKey, SetupHash, Threshold, name_members,
@@ -60,7 +60,7 @@ pub struct Keystore {
 /// What this node holds of one chain's key. The share is wiped when this is dropped.
 pub struct HeldShare {
     /// The secret.
-    pub share: SigningShare,
+    pub share: KeyShare,
     /// t of n, as sealed.
     pub threshold: Threshold,
     pub generation: u32,
@@ -78,7 +78,7 @@ impl Keystore {
         me: MemberId,
         identity: &[u8],
         cluster: &Cluster,
-        shares: &[(&ChainId, &SigningShare)],
+        shares: &[(&ChainId, &KeyShare)],
     ) -> Result<(), KeystoreError> {
         let mut sealed_shares = Vec::new();
         for (chain, share) in shares {
@@ -141,7 +141,7 @@ impl Keystore {
         &self,
         cluster: &Cluster,
         chain: &ChainId,
-        share: &SigningShare,
+        share: &KeyShare,
     ) -> Result<(), KeystoreError> {
         self.compare_members(cluster)?;
         let name = chain.as_str().as_bytes();
@@ -304,7 +304,7 @@ fn sealed(
     me: MemberId,
     cluster: &Cluster,
     chain: &ChainId,
-    share: &SigningShare,
+    share: &KeyShare,
 ) -> Result<Zeroizing<Vec<u8>>, KeystoreError> {
     let key = cluster_key(cluster, chain)?;
     let sealed = record::seal(cluster, key, share).ok_or_else(|| not_in_cluster(chain))?;
@@ -316,14 +316,14 @@ fn sealed(
 fn check_share(
     chain: &ChainId,
     me: MemberId,
-    share: &SigningShare,
+    share: &KeyShare,
     key: &ClusterKey,
 ) -> Result<(), KeystoreError> {
-    let public = share.verifying_share().to_bytes();
-    if key.verifying_shares.get(&me) == Some(&public) {
+    let public = share.public();
+    if key.verifying_shares.get(&me) == Some(public) {
         return Ok(());
     }
-    let other = key.verifying_shares.iter().find(|(_, theirs)| **theirs == public);
+    let other = key.verifying_shares.iter().find(|(_, theirs)| *theirs == public);
     let whose = other.map_or_else(
         || " nor any other's in cluster.toml".to_owned(),
         |(member, _)| format!(" but that of member {member}"),

@@ -20,7 +20,7 @@ pub mod privval;
 pub use cosigner_core::{frost, types, watermark};
 
 #[doc(hidden)]
-pub use cosigner_core::{access, fs};
+pub use cosigner_core::{access, bls, fs, key_share};
 #[doc(hidden)]
 pub mod backend;
 #[doc(hidden)]

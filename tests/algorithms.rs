@@ -98,16 +98,16 @@ fn what_an_algorithm_cannot_do_is_said_with_what_can_be_done_instead() {
         let says = [backend, "ml_dsa_65", "backend = \"file\""];
         refused(&[&init[..], &key, &more].concat(), 2, &says);
     }
-    for algorithm in &Algorithm::ALL[1..] {
+    for algorithm in Algorithm::ALL.into_iter().filter(|it| it.public_share_bytes().is_none()) {
         let file = directory.path().join(format!("{algorithm}.json"));
-        key::write_throwaway_of(*algorithm, &file);
+        key::write_throwaway_of(algorithm, &file);
         let split = ["split-key", "--key-file", text(&file), "--chain-id", CHAIN];
         let rest = ["--threshold", "2", "--never-signed", "--out", text(&home)];
         let cosigners = ["10.0.0.1:2222", "10.0.0.2:2222", "10.0.0.3:2222"];
         let cosigners: Vec<&str> =
             cosigners.into_iter().flat_map(|it| ["--cosigner", it]).collect();
         let command = format!("cosigner init --backend file --algorithm {algorithm}");
-        let says = ["only Ed25519 keys can be split", &command, "cluster around it"];
+        let says = ["only Ed25519 and BLS12-381 keys can be split", &command, "cluster around it"];
         refused(&[&split[..], &rest, &cosigners].concat(), 2, &says);
         assert!(!home.exists());
     }

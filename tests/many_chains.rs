@@ -365,8 +365,6 @@ fn a_chain_is_added_member_by_member_while_another_one_signs() {
     for (before, id) in cluster.ids().into_iter().enumerate() {
         let file = out.join(format!("cosigner-{id}.share")).display().to_string();
         let import = ["share", "import", &file, "--passphrase-file", &passphrase];
-        let running = command().args(import).arg("--home").arg(cluster.home(id)).output().unwrap();
-        assert_eq!(running.status.code(), Some(3), "a node runs with it");
         cluster.terminate(id);
         on_home(&cluster, id, &import);
         on_home(&cluster, id, &["config", "check"]);

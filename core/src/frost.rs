@@ -1,6 +1,8 @@
 //! FROST(Ed25519, SHA-512) of RFC 9591: pure, no clock and no I/O (only [`deal`] asks the system
 //! for randomness, to try its shares out).
 //!
+//! Splitting and renewing are written for any [`Curve`]: BLS keys use them, too.
+//!
 //! What comes out is an ordinary Ed25519 signature. Only group elements of prime order ever enter
 //! the arithmetic, and only a signature that the strict check accepts ever leaves it, so all
 //! verification rules in use (RFC 8032, ZIP-215 as in CometBFT) agree about it.
@@ -35,6 +37,7 @@
 //! ```
 
 mod aggregate;
+mod curve;
 pub mod deal;
 pub mod dkg;
 mod error;
@@ -48,9 +51,11 @@ mod tests;
 mod vsss;
 
 pub use aggregate::SigningPackage;
+pub use curve::{Curve, Ed25519};
 pub use error::{FrostError, PointFault, PointKind};
-pub use key::{SigningShare, VerifyingKey, VerifyingShare};
+pub use key::{PublicShareIn, ShareIn, SigningShare, VerifyingKey, VerifyingShare};
 pub use lagrange::{combine, threshold_of};
+pub(crate) use lagrange::{threshold_in, weight};
 pub use nonce::{HedgeSecret, NonceCommitment, Nonces, commit};
 pub use sign::sign;
 

@@ -3,10 +3,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
+use crate::bls::{self, SignatureShare};
 use crate::frost::{
     FrostError, NonceCommitment, RawShare, SigningPackage, SigningShare, VerifyingKey,
     VerifyingShare,
 };
+use crate::key_share::KeyShare;
 use crate::privval::{Dialect, Extension, RawAllowed, RawRefused};
 use crate::types::{
     Algorithm, ChainId, ClusterKey, KeyId, MemberId, PublicKey, SetupHash, Signature, Threshold,
@@ -18,8 +20,15 @@ pub struct ChainKey {
     public: PublicPart,
     /// Most bytes that the backend of a whole key signs. `None` without a limit.
     message_limit: Option<usize>,
-    /// The shares. `None` if the key is whole: its private part is never in this module.
-    split: Option<Split>,
+    held: Held,
+}
+
+/// What this member has of the private key.
+enum Held {
+    /// Nothing that is ever in this module.
+    Whole,
+    Frost(Box<Split>),
+    Bls(bls::Shares),
 }
 
 /// It can be read, and not changed: receipts are judged by it.
@@ -53,7 +62,7 @@ pub struct PublicPart {
     pub dialect: Dialect,
 }
 
-/// The shares of a split key.
+/// The shares of an Ed25519 key.
 pub(crate) struct Split {
     /// The public key, decoded for FROST.
     verifying_key: VerifyingKey,
@@ -134,20 +143,22 @@ impl ChainKey {
         me: MemberId,
         listed: &ClusterKey,
         setup: SetupHash,
-        share: SigningShare,
+        share: impl Into<KeyShare>,
     ) -> Result<Self, ChainKeyError> {
         let chain = listed.chain.clone();
         let threshold = listed.threshold.ok_or_else(|| ChainKeyError::Whole(chain.clone()))?;
         let encoding = |source| ChainKeyError::Encoding { chain: listed.chain.clone(), source };
-        let verifying_key = VerifyingKey::from_public_key(&listed.public_key).map_err(encoding)?;
+        let share = share.into();
+        let held = match listed.public_key.algorithm() {
+            Algorithm::Bls12381 => {
+                share.of().and_then(|own| bls::Shares::new(listed, &own)).map(Held::Bls)
+            }
+            _ => Split::new(listed, &share).map(Box::new).map(Held::Frost),
+        };
+        let held = held.map_err(encoding)?;
         let verifier = Verifier::new(&listed.public_key)
             .map_err(|source| ChainKeyError::Unfit { chain: chain.clone(), source })?;
-        let mut verifying_shares = BTreeMap::new();
-        for (&member, bytes) in &listed.verifying_shares {
-            verifying_shares.insert(member, VerifyingShare::from_bytes(bytes).map_err(encoding)?);
-        }
-        let own = listed.verifying_shares.get(&me);
-        if own != Some(&share.verifying_share().to_bytes()) {
+        if listed.verifying_shares.get(&me) != Some(share.public()) {
             return Err(ChainKeyError::ForeignShare { chain, me });
         }
         let public = PublicPart {
@@ -158,11 +169,10 @@ impl ChainKey {
             threshold,
             setup,
             generation: listed.generation,
-            members: verifying_shares.keys().copied().collect(),
+            members: listed.verifying_shares.keys().copied().collect(),
             dialect: Dialect::default(),
         };
-        let split = Some(Split { verifying_key, verifying_shares, share });
-        Ok(Self { public, message_limit: None, split })
+        Ok(Self { public, message_limit: None, held })
     }
 
     /// A whole key. Its backend signs only with the receipt of a complete set of approvals.
@@ -186,7 +196,7 @@ impl ChainKey {
             members,
             dialect: Dialect::default(),
         };
-        Ok(Self { public, message_limit, split: None })
+        Ok(Self { public, message_limit, held: Held::Whole })
     }
 
     /// Sets how the validators of this chain speak.
@@ -231,12 +241,59 @@ impl ChainKey {
         Ok(Signature::new(Algorithm::Ed25519, aggregate))
     }
 
+    /// The members whose shares of a BLS signature are not those of this message: all, if the key is of another kind.
+    pub fn culprits(
+        &self,
+        message: &[u8],
+        shares: &BTreeMap<MemberId, SignatureShare>,
+    ) -> BTreeSet<MemberId> {
+        self.bls()
+            .map_or_else(|| shares.keys().copied().collect(), |bls| bls.culprits(message, shares))
+    }
+
     pub(crate) fn split(&self) -> Result<&Split, FrostError> {
-        self.split.as_ref().ok_or(FrostError::NoSigners)
+        match &self.held {
+            Held::Frost(split) => Ok(split),
+            Held::Whole | Held::Bls(_) => Err(FrostError::NoSigners),
+        }
+    }
+
+    pub(crate) const fn bls(&self) -> Option<&bls::Shares> {
+        match &self.held {
+            Held::Bls(shares) => Some(shares),
+            Held::Whole | Held::Frost(_) => None,
+        }
     }
 
     /// Whether the key is whole, so that it needs approvals instead of shares.
     pub const fn is_whole(&self) -> bool {
-        self.split.is_none()
+        matches!(self.held, Held::Whole)
+    }
+
+    /// Whether it is split for FROST, which signs in sets with nonces. Otherwise all members are asked at once.
+    pub const fn has_nonces(&self) -> bool {
+        matches!(self.held, Held::Frost(_))
+    }
+
+    /// Whether it is a BLS key that is split.
+    pub const fn is_split_bls(&self) -> bool {
+        self.bls().is_some()
+    }
+
+    /// Whether signing and verifying take a millisecond, for which no other chain should wait.
+    pub fn is_slow(&self) -> bool {
+        self.public_key.algorithm() == Algorithm::Bls12381
+    }
+}
+
+impl Split {
+    fn new(listed: &ClusterKey, share: &KeyShare) -> Result<Self, FrostError> {
+        let verifying_key = VerifyingKey::from_public_key(&listed.public_key)?;
+        let decode = |(member, bytes): (&MemberId, &Vec<u8>)| {
+            Ok((*member, VerifyingShare::from_slice(bytes)?))
+        };
+        let verifying_shares =
+            listed.verifying_shares.iter().map(decode).collect::<Result<_, FrostError>>()?;
+        Ok(Self { verifying_key, verifying_shares, share: share.of()? })
     }
 }

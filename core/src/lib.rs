@@ -4,9 +4,11 @@
 
 pub mod access;
 pub mod approvals;
+pub mod bls;
 pub mod frost;
 pub mod fs;
 pub mod key;
+pub mod key_share;
 pub mod participant;
 pub mod privval;
 pub mod protocol;

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use crate::bls::SignatureShare;
 use crate::frost::{RawCommitment, RawShare};
 use crate::privval::{Extension, Fields, RawMessage};
 use crate::types::{
@@ -38,7 +39,7 @@ pub struct RawShareRequest {
     pub setup: SetupHash,
     /// The content to sign.
     pub message: RawMessage,
-    /// Who signs together.
+    /// Who signs together; none for a BLS key.
     pub sets: Vec<SigningSet>,
 }
 
@@ -58,6 +59,8 @@ pub struct RawAnswer {
 pub enum RawAnswerBody {
     /// One share for each set.
     Shares(Vec<SetShare>),
+    /// The share of a BLS signature.
+    BlsShare(SignatureShare),
     /// The settings of the member forbid these bytes, or they could be a vote.
     Refused(String),
     /// It could not.
@@ -109,7 +112,7 @@ pub enum Carried {
     Named([u8; 32]),
 }
 
-/// A request for an approval of the use of a whole key (I7).
+/// A request to all members at once: for an approval of the use of a whole key (I7), or for shares of a BLS signature.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApprovalRequest {
     /// The session in which approvals are collected. Each one has its own id.
@@ -164,6 +167,8 @@ pub struct Answer {
 pub enum AnswerBody {
     /// One share for each set.
     Shares(Vec<SetShare>),
+    /// Shares of BLS signatures, one for each [`Part`] that the request has.
+    BlsShares(Vec<SignatureShare>),
     /// A whole key may be used.
     Approval(Approval),
     /// The rule said no.
@@ -176,7 +181,7 @@ impl AnswerBody {
     /// Why there is no share or approval, in a word; empty if there is one.
     pub const fn refusal(&self) -> &'static str {
         match self {
-            Self::Shares(_) | Self::Approval(_) => "",
+            Self::Shares(_) | Self::BlsShares(_) | Self::Approval(_) => "",
             Self::Denied(denial) => denial.reason(),
             Self::Failed(Failure::Busy) => "busy",
             Self::Failed(Failure::State) => "disk",

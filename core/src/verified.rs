@@ -105,7 +105,7 @@ mod tests {
         let threshold = Threshold::new(2, 2).unwrap();
         let mut dealt = deal(&[3; 32], threshold, &mut SysRng).unwrap();
         let public_shares =
-            dealt.verifying_shares.iter().map(|(member, it)| (*member, it.to_bytes()));
+            dealt.verifying_shares.iter().map(|(member, it)| (*member, it.to_bytes().to_vec()));
         let listed = ClusterKey {
             chain: ChainId::new("c").unwrap(),
             public_key: dealt.public_key.clone(),

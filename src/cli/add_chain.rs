@@ -16,7 +16,7 @@ use std::path::Path;
 use super::Failure;
 use super::provision::NewKey;
 use crate::config::{ConfigError, render_cluster};
-use crate::frost::SigningShare;
+use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 use lists::{Joined, joined};
 
@@ -28,7 +28,7 @@ pub(super) fn add_to_all(
     key: &NewKey<'_>,
     threshold: Option<Threshold>,
     warnings: &[String],
-    make: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, SigningShare>), Failure>,
+    make: impl FnOnce() -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure>,
 ) -> Result<String, Failure> {
     let chain = &key.args.chain_id;
     let fits =

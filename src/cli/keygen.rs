@@ -9,7 +9,7 @@ use super::reshare::{SIGNS_ON, follow, key, show};
 use crate::config::Bech32Prefix;
 use crate::home::Home;
 use crate::node::ControlRequest;
-use crate::types::ChainId;
+use crate::types::{Algorithm, ChainId};
 
 /// Make a new key with all cosigners, which no machine ever holds
 ///
@@ -32,11 +32,21 @@ pub(super) struct Args {
     /// How many of the cosigners sign together: more than half of them
     #[arg(long, value_name = "T")]
     threshold: u16,
+    /// The kind of key: ed25519 or bls12_381
+    #[arg(long, value_name = "ALGORITHM", default_value = "ed25519")]
+    algorithm: Algorithm,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, threshold) = (args.chain_id.clone(), args.threshold);
-    let made = follow(home, &ControlRequest::NewKey { chain, threshold }, SIGNS_ON)?;
+    if args.algorithm.public_share_bytes().is_none() {
+        return Err(Failure::usage(format!(
+            "--algorithm {}: only ed25519 and bls12_381 keys can be split",
+            args.algorithm
+        )));
+    }
+    let is_bls = args.algorithm == Algorithm::Bls12381;
+    let made = follow(home, &ControlRequest::NewKey { chain, threshold, is_bls }, SIGNS_ON)?;
     let mut text = String::new();
     for made in made {
         let key = key(&made)?;
@@ -47,9 +57,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             text,
             "number      {number}: the same on each machine in `cosigner member list`\n{next}\
              Then register the validator on the chain with this key, for `tx staking create-validator`:\n\
-             {{\"@type\":\"/cosmos.crypto.ed25519.PubKey\",\"key\":\"{key}\"}}\n",
+             {key}\n",
             next = next_steps(&made.chain),
-            key = made.public_key,
+            key = key.sdk_json().unwrap_or_default(),
             number = number_of(&home.cluster()?)?,
         );
     }

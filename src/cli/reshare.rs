@@ -165,7 +165,6 @@ pub(super) fn show(made: &MadeShares) -> String {
 }
 
 pub(super) fn key(made: &MadeShares) -> Result<PublicKey, Failure> {
-    let bytes = BASE64.decode(&made.public_key).ok().and_then(|bytes| bytes.try_into().ok());
-    let bytes = bytes.ok_or_else(|| Failure::failed("the node names no public key"))?;
-    Ok(PublicKey::ed25519(bytes))
+    let key = BASE64.decode(&made.public_key).ok().and_then(|bytes| PublicKey::splittable(&bytes));
+    key.ok_or_else(|| Failure::failed("the node names no public key"))
 }

@@ -24,8 +24,7 @@ use crate::backend::KeyFile;
 use crate::cli::add_chain::{TakenHome, add_to_all};
 use crate::cli::provision::{begin_step, key_heading, next_steps, on_each_machine, stop_step};
 use crate::config::{HostPort, KeySource};
-use crate::frost::SigningShare;
-use crate::frost::deal::deal_among;
+use crate::key_share::{KeyShare, split};
 use crate::types::{ClusterKey, MemberId, Threshold};
 use report::tolerance;
 
@@ -130,23 +129,23 @@ fn deal_and_prove(
     seed: &[u8; 32],
     threshold: Threshold,
     members: &BTreeSet<MemberId>,
-) -> Result<(ClusterKey, BTreeMap<MemberId, SigningShare>), Failure> {
-    let dealt = deal_among(seed, threshold, members, &mut SysRng).map_err(Failure::failed)?;
+) -> Result<(ClusterKey, BTreeMap<MemberId, KeyShare>), Failure> {
     let mut err = io::stderr().lock();
     let mut shown = 0;
     // Progress that cannot be shown is no reason to stop.
-    let proof = dealt.prove(|done, all| {
-        let percent = (done * 100).checked_div(all).unwrap_or(100);
-        if done == all || percent >= shown + 10 {
-            shown = percent;
-            let _ = writeln!(err, "tried out {done} of {all} sets of cosigners: each can sign");
-        }
-    });
-    proof.map_err(Failure::failed)?;
-    let verifying_shares = dealt.verifying_shares.iter();
-    let verifying_shares = verifying_shares.map(|(id, share)| (*id, share.to_bytes())).collect();
-    let listed = ClusterKey { threshold: Some(threshold), verifying_shares, ..key.listed() };
-    Ok((listed, dealt.shares))
+    let shares =
+        split(key.public_key.algorithm(), seed, (threshold, members), &mut SysRng, |done, all| {
+            let percent = (done * 100).checked_div(all).unwrap_or(100);
+            if done == all || percent >= shown + 10 {
+                shown = percent;
+                let _ = writeln!(err, "tried out {done} of {all} sets of cosigners: each can sign");
+            }
+        });
+    let (public_key, shares) = shares.map_err(Failure::failed)?;
+    let verifying_shares = shares.iter().map(|(id, share)| (*id, share.public().clone())).collect();
+    let listed =
+        ClusterKey { public_key, threshold: Some(threshold), verifying_shares, ..key.listed() };
+    Ok((listed, shares))
 }
 
 /// `split-key --join`: one more chain in the homes of a cluster, all at hand.

@@ -51,7 +51,23 @@ struct RawKey {
     #[serde(default = "first")]
     generation: u32,
     #[serde(default)]
-    verifying_shares: BTreeMap<Id, Parsed<Bytes32>>,
+    verifying_shares: BTreeMap<Id, Parsed<PublicShare>>,
+}
+
+/// A compressed point in base64.
+struct PublicShare(Vec<u8>);
+
+impl std::str::FromStr for PublicShare {
+    type Err = <Bytes32 as std::str::FromStr>::Err;
+
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        match BASE64.decode(text) {
+            Ok(bytes) if Some(bytes.len()) == Algorithm::Bls12381.public_share_bytes() => {
+                Ok(Self(bytes))
+            }
+            _ => text.parse().map(|Bytes32(bytes)| Self(bytes.to_vec())),
+        }
+    }
 }
 
 /// A whole key has no shares, and so no later generation.
@@ -155,7 +171,7 @@ fn render_key(text: &mut String, key: &ClusterKey) {
     }
     if let Some(threshold) = key.threshold {
         let share =
-            |(id, share): (&MemberId, &[u8; 32])| format!("{id} = \"{}\"\n", BASE64.encode(share));
+            |(id, share): (&MemberId, &Vec<u8>)| format!("{id} = \"{}\"\n", BASE64.encode(share));
         let shares: String = key.verifying_shares.iter().map(share).collect();
         // A table of its own, which belongs to the [[key]] above it: TOML 1.0 has no inline table of
         // several lines.
@@ -185,7 +201,7 @@ mod tests {
             public_key: PublicKey::ed25519([9; 32]),
             threshold: Some(Threshold::new(2, 3).unwrap()),
             generation: 1,
-            verifying_shares: (1..=3).map(|n| (id(n), [n as u8; 32])).collect(),
+            verifying_shares: (1..=3).map(|n| (id(n), vec![n as u8; 32])).collect(),
         };
         Cluster::new(1, (1..=3).map(member).collect(), vec![key]).unwrap()
     }

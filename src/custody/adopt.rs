@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::error::CustodyError;
 use super::last_signed::LastSigned;
 use super::secret::{Bytes, Secret};
-use crate::frost::{SigningShare, VerifyingKey, VerifyingShare, threshold_of};
+use crate::key_share::{KeyShare, threshold_of};
 use crate::types::{
     Algorithm, ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, UnixMillis,
 };
@@ -80,7 +80,7 @@ pub enum Adoption {
 
 /// A shard while it waits for those of the other members.
 pub(super) struct KeptShard {
-    pub(super) share: Option<SigningShare>,
+    pub(super) share: Option<KeyShare>,
     pub(super) public: PublicShard,
 }
 
@@ -119,10 +119,10 @@ impl Shard {
         member: MemberId,
         threshold: u16,
         public_key: &PublicKey,
-        share: &SigningShare,
+        share: &KeyShare,
         past: Option<Past>,
     ) -> Self {
-        let verifying_share = Bytes(share.verifying_share().to_bytes().to_vec());
+        let verifying_share = Bytes(share.public().clone());
         let public =
             PublicShard { verifying_share, threshold, ..PublicShard::of(public_key, past) };
         let (chain, share) = (chain.clone(), Some(Secret::new(&share.to_bytes())));
@@ -153,8 +153,11 @@ impl Shard {
         if of != me {
             return Err(CustodyError::ShardOf { of, me });
         }
-        let share = self.share.map(|share| SigningShare::from_bytes(share.expose())).transpose()?;
-        let public = share.as_ref().map(|share| share.verifying_share().to_bytes().to_vec());
+        let algorithm = PublicKey::splittable(&self.public.public_key.0)
+            .map_or(Algorithm::Ed25519, |key| key.algorithm());
+        let share =
+            self.share.map(|share| KeyShare::from_bytes(algorithm, share.expose())).transpose()?;
+        let public = share.as_ref().map(|share| share.public().clone());
         let public =
             PublicShard { verifying_share: Bytes(public.unwrap_or_default()), ..self.public };
         Ok((self.chain, KeptShard { share, public }, self.own))
@@ -221,12 +224,9 @@ pub(super) fn split_elsewhere(
     let mut shares = BTreeMap::new();
     let (mut keys, mut thresholds) = (Vec::new(), Vec::new());
     for (&member, shard) in shards {
-        let share = shard.verifying_share.0.as_slice().try_into();
-        let share = share.map_err(|_| CustodyError::UnfitShard(Some(member)))?;
-        shares.insert(member, VerifyingShare::from_bytes(share)?);
-        let key = shard.public_key.0.as_slice().try_into();
-        let key = key.map_err(|_| CustodyError::UnfitShard(Some(member)))?;
-        keys.push((member, PublicKey::ed25519(key)));
+        let key = PublicKey::splittable(&shard.public_key.0).filter(|_| shard.whole.is_none());
+        keys.push((member, key.ok_or(CustodyError::UnfitShard(Some(member)))?));
+        shares.insert(member, shard.verifying_share.0.clone());
         thresholds.push((member, shard.threshold));
     }
     if !shares.keys().eq(members) {
@@ -235,13 +235,12 @@ pub(super) fn split_elsewhere(
     }
     let public_key = the_same(&keys)?;
 
-    let key = VerifyingKey::from_public_key(&public_key)?;
-    let t = threshold_of(&key, &shares).ok_or_else(|| {
+    let t = threshold_of(&public_key, &shares).ok_or_else(|| {
         // If the others fit together without one member, it is that one's.
         let fits_without = |member: &&MemberId| {
             let mut others = shares.clone();
             others.remove(member);
-            threshold_of(&key, &others).is_some()
+            threshold_of(&public_key, &others).is_some()
         };
         let mut culprits = shares.keys().filter(fits_without);
         let only = culprits.next().filter(|_| culprits.next().is_none());
@@ -253,13 +252,12 @@ pub(super) fn split_elsewhere(
         return Err(CustodyError::OtherThreshold { t, members: misled });
     }
     let threshold = Threshold::new(t, u16::try_from(members.len()).unwrap_or(u16::MAX))?;
-    let verifying_shares = shares.iter().map(|(&id, share)| (id, share.to_bytes())).collect();
     let key = ClusterKey {
         chain: chain.clone(),
         public_key,
         threshold: Some(threshold),
         generation: 0,
-        verifying_shares,
+        verifying_shares: shares,
     };
     Ok((key, past_of(shards)?))
 }

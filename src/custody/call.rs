@@ -92,21 +92,19 @@ impl SplitKey {
         Self {
             public_key: Bytes(key.public_key.as_bytes().to_vec()),
             threshold: key.threshold.map_or(0, Threshold::t),
-            verifying_shares: shares.map(|(id, share)| (*id, Bytes(share.to_vec()))).collect(),
+            verifying_shares: shares.map(|(id, share)| (*id, Bytes(share.clone()))).collect(),
         }
     }
 
     /// As the member list has it.
     pub fn listed(self, chain: &ChainId, generation: u32) -> Result<ClusterKey, CustodyError> {
-        let malformed = |_: Vec<u8>| CustodyError::DifferentDealings;
-        let mut verifying_shares = BTreeMap::new();
-        for (member, share) in self.verifying_shares {
-            verifying_shares.insert(member, share.0.try_into().map_err(malformed)?);
-        }
+        let verifying_shares: BTreeMap<_, _> =
+            self.verifying_shares.into_iter().map(|(member, share)| (member, share.0)).collect();
         let n = u16::try_from(verifying_shares.len()).unwrap_or(u16::MAX);
         Ok(ClusterKey {
             chain: chain.clone(),
-            public_key: PublicKey::ed25519(self.public_key.0.try_into().map_err(malformed)?),
+            public_key: PublicKey::splittable(&self.public_key.0)
+                .ok_or(CustodyError::DifferentDealings)?,
             threshold: Some(Threshold::new(self.threshold, n)?),
             generation,
             verifying_shares,
@@ -130,6 +128,9 @@ pub struct Proposal {
     /// The members that deal their shares of the present key, and the public half of each share. `None` for
     /// a new key, of which all deal a part.
     pub dealers: Option<BTreeMap<MemberId, Bytes>>,
+    /// A new key is one of BLS12-381. Members of 0.2.0 and before refuse that.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_bls: bool,
 }
 
 #[derive(Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -282,7 +282,7 @@ mod tests {
             public_key: PublicKey::ed25519([9; 32]),
             threshold: Threshold::new(t, n.into()).ok(),
             generation: 1,
-            verifying_shares: (1..=n).map(|it| (id(it), [1; 32])).collect(),
+            verifying_shares: (1..=n).map(|it| (id(it), vec![1; 32])).collect(),
         };
         let list = Cluster::new(1, (1..=n).map(member).collect(), vec![key]).unwrap();
         let members = list.members().values().map(|it| (it.id, it.certificate)).collect();

@@ -15,8 +15,8 @@ use super::ceremony::Ceremony;
 use super::error::CustodyError;
 use super::holders::{Holders, Wish};
 use super::secret::Bytes;
-use crate::frost::SigningShare;
 use crate::frost::dkg::DkgError;
+use crate::key_share::KeyShare;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 
 pub trait Peers: Send + Sync {
@@ -38,14 +38,14 @@ pub trait Vault: Send + Sync {
         &self,
         chain: &ChainId,
         public: Bytes,
-    ) -> impl Future<Output = Result<SigningShare, String>> + Send;
+    ) -> impl Future<Output = Result<KeyShare, String>> + Send;
 
     /// Stores one more generation beside the others. When this returns it is durable, and this member
     /// gives shares of it. If the key is new here, its watermark begins first, above its `past`.
     fn hold(
         &self,
         key: ClusterKey,
-        share: SigningShare,
+        share: KeyShare,
         past: Past,
     ) -> impl Future<Output = Result<Generation, String>> + Send;
 
@@ -173,12 +173,12 @@ impl<P: Peers, V: Vault> Member<P, V> {
             Call::ListWhole { chain } => self.list_whole(&chain).await.map(done),
             Call::Deal(proposal) => self.deal(&proposal).await.map(CallReply::Dealt),
             Call::Agree { run, dealings } => {
-                self.run(&run, |ceremony| ceremony.agree(&dealings)).map(CallReply::Agreed)
+                self.run(&run, |ceremony| ceremony.dealings.agree(&dealings)).map(CallReply::Agreed)
             }
             Call::Store { run } => self.store(&run).await.map(CallReply::Stored),
-            Call::Part { run, transcript } => {
-                self.run(&run, |ceremony| ceremony.part(from, &transcript)).map(CallReply::Part)
-            }
+            Call::Part { run, transcript } => self
+                .run(&run, |ceremony| ceremony.dealings.part(from, &transcript))
+                .map(CallReply::Part),
             Call::Use { chain, generation, serial, key } => {
                 self.put_in_force(&chain, generation, serial, key).await.map(done)
             }
@@ -253,7 +253,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             false => None,
         };
         let ceremony = Ceremony::begin(self.me, &local.cluster, proposal, share.as_ref())?;
-        let dealing = ceremony.dealing();
+        let dealing = ceremony.dealings.own();
         *lock(&self.run) = Some(ceremony);
         Ok(dealing)
     }
@@ -312,7 +312,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         &self,
         chain: &ChainId,
         proposal: &Proposal,
-    ) -> Result<SigningShare, CustodyError> {
+    ) -> Result<KeyShare, CustodyError> {
         match &proposal.shards {
             Some(shards) => self.own_shard(chain, shards),
             None => {
@@ -385,7 +385,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
 
     /// Fetches this member's part from every dealer, and stores the sum.
     async fn store(&self, run: &Bytes) -> Result<Generation, CustodyError> {
-        let (transcript, dealers) = self.run(run, |ceremony| ceremony.agreed())?;
+        let (transcript, dealers) = self.run(run, |ceremony| ceremony.dealings.agreed())?;
         let call = Call::Part { run: run.clone(), transcript: transcript.clone() };
         let replies = self.ask_others(dealers.iter().copied(), &call).await;
         let mut parts = answers_of_all(replies, |reply| match reply {
@@ -397,9 +397,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
         self.check_settled(&chain, &holders).await?;
         let (past, (key, share)) = self.run(run, |ceremony| {
             if dealers.contains(&self.me) {
-                parts.insert(self.me, ceremony.part(self.me, &transcript)?);
+                parts.insert(self.me, ceremony.dealings.part(self.me, &transcript)?);
             }
-            Ok((ceremony.past, ceremony.finish(&parts)?))
+            Ok((ceremony.past, ceremony.dealings.finish(&parts)?))
         })?;
         self.vault.hold(key, share, past).await.map_err(CustodyError::Vault)
     }
@@ -617,6 +617,9 @@ fn answers_of_all<T>(
 
 fn unexpected(reply: CallReply) -> String {
     match reply {
+        CallReply::Refused(why) if why.starts_with("it does not know this step") => {
+            "is of an earlier release, which does not know this step: update it first".to_owned()
+        }
         CallReply::Refused(why) => format!("refuses: {why}"),
         _ => "gives an answer to another question".to_owned(),
     }

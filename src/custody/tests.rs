@@ -15,9 +15,11 @@ use super::{
 };
 use crate::custody::Past;
 use crate::frost::deal::deal;
-use crate::frost::{SigningShare, combine};
+use crate::key_share::{KeyShare, combine, split};
 use crate::signing::tests::TestRng;
-use crate::types::{self, CertificatePin, ChainId, Cluster, ClusterKey, MemberId, Threshold};
+use crate::types::{
+    self, Algorithm, CertificatePin, ChainId, Cluster, ClusterKey, MemberId, Threshold,
+};
 
 type Process = Member<Net, Disk>;
 
@@ -95,21 +97,29 @@ impl World {
 
     /// Besides the n members that have shares there are others in the list.
     fn with_others(t: Option<u16>, n: u16, others: u16, seed: u64) -> Arc<Self> {
+        Self::of(Algorithm::Ed25519, t, (n, others), seed)
+    }
+
+    fn of(algorithm: Algorithm, t: Option<u16>, (n, others): (u16, u16), seed: u64) -> Arc<Self> {
         let mut cluster = members(n);
         let mut shares = BTreeMap::new();
         if let Some(t) = t {
             let threshold = Threshold::new(t, n).unwrap();
-            let dealt = deal(&[3; 32], threshold, &mut TestRng(seed, 0)).unwrap();
-            let listed = dealt.verifying_shares.iter();
+            let holders = (threshold, &cluster.members().keys().copied().collect());
+            let public_key;
+            (public_key, shares) =
+                split(algorithm, &[3; 32], holders, &mut TestRng(seed, 0), |_, _| ()).unwrap();
             let key = ClusterKey {
                 chain: chain(),
-                public_key: dealt.public_key.clone(),
+                public_key,
                 threshold: Some(threshold),
                 generation: 1,
-                verifying_shares: listed.map(|(&id, share)| (id, share.to_bytes())).collect(),
+                verifying_shares: shares
+                    .iter()
+                    .map(|(&id, share)| (id, share.public().clone()))
+                    .collect(),
             };
             cluster = cluster.with_key(key).unwrap();
-            shares = dealt.shares;
         }
         if others > 0 {
             let all = members(n + others).members().values().cloned().collect();
@@ -253,7 +263,7 @@ impl World {
                 continue;
             }
             let held = &disk.held[&generation(&disk.cluster).unwrap()];
-            shares.insert(*member, SigningShare::from_bytes(&held.1).unwrap());
+            shares.insert(*member, share_of(held));
         }
         while shares.len() > t {
             let left_out = *shares.keys().nth(self.random(shares.len() as u32) as usize).unwrap();
@@ -262,6 +272,10 @@ impl World {
         assert!(combine(&shares, &key.public_key).is_some(), "these shares are not the key");
         key
     }
+}
+
+fn share_of((key, share): &(ClusterKey, [u8; 32])) -> KeyShare {
+    KeyShare::from_bytes(key.public_key.algorithm(), share).unwrap()
 }
 
 fn signers(key: &ClusterKey) -> (BTreeSet<MemberId>, Threshold) {
@@ -320,10 +334,10 @@ impl Vault for Disk {
         })
     }
 
-    async fn share(&self, _: &ChainId, public: Bytes) -> Result<SigningShare, String> {
+    async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, String> {
         self.with(|kept| {
-            let mut all = kept.held.values().map(|it| SigningShare::from_bytes(&it.1).unwrap());
-            let share = all.find(|share| share.verifying_share().to_bytes() == *public.0);
+            let mut all = kept.held.values().map(share_of);
+            let share = all.find(|share| *share.public() == public.0);
             share.ok_or_else(|| "has no such share".to_owned())
         })?
     }
@@ -331,7 +345,7 @@ impl Vault for Disk {
     async fn hold(
         &self,
         key: ClusterKey,
-        share: SigningShare,
+        share: KeyShare,
         past: Past,
     ) -> Result<Generation, String> {
         self.with(|kept| {
@@ -426,10 +440,15 @@ fn without(members: &[u16]) -> Wish {
 
 #[tokio::test]
 async fn members_make_a_key_that_none_of_them_has_and_renew_it() {
+    make_and_renew(Algorithm::Ed25519).await;
+    make_and_renew(Algorithm::Bls12381).await;
+}
+
+async fn make_and_renew(algorithm: Algorithm) {
     let world = World::new(None, 3, 1);
-    let made = world.process(id(2)).new_key(&chain(), 2, &quiet).await.unwrap();
-    assert_eq!(world.key(), made);
-    let refused = world.process(id(1)).new_key(&chain(), 2, &quiet).await;
+    let made = world.process(id(2)).new_key(&chain(), (2, algorithm), &quiet).await.unwrap();
+    assert_eq!((world.key(), made.public_key.algorithm()), (made.clone(), algorithm));
+    let refused = world.process(id(1)).new_key(&chain(), (2, algorithm), &quiet).await;
     assert_eq!(refused, Err(CustodyError::HasKey(chain())));
     for (threshold, t) in [(None, 2), (Some(3), 3), (None, 3), (Some(2), 2)] {
         let before = world.key();
@@ -775,6 +794,7 @@ async fn a_part_is_only_for_who_has_the_same_dealings() {
         generation: 1,
         list: members(3).hash_beside(&chain()),
         dealers: None,
+        is_bls: false,
         shards: None,
     };
     let mut dealings = BTreeMap::new();
@@ -893,7 +913,8 @@ async fn schedule(seed: u64) {
     let sizes = [(2, 3, 0), (3, 4, 0), (3, 5, 0), (2, 3, 1), (2, 3, 2), (3, 4, 1)];
     let (t, n, others) = sizes[usize::try_from(seed % 6).unwrap()];
     let is_new = others == 0 && seed.is_multiple_of(4);
-    let world = World::with_others((!is_new).then_some(t), n, others, seed);
+    let algorithm = if seed % 7 == 1 { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
+    let world = World::of(algorithm, (!is_new).then_some(t), (n, others), seed);
     let all = n + others;
     let public_key = |world: &World| {
         let disk = world.disks[&id(1)].lock().unwrap();
@@ -909,7 +930,7 @@ async fn schedule(seed: u64) {
             let leaves = any();
             async move {
                 if is_new {
-                    return process.new_key(&chain(), t, &quiet).await;
+                    return process.new_key(&chain(), (t, algorithm), &quiet).await;
                 }
                 let mut wish = match wanted {
                     0 => to(t + 1),
@@ -942,7 +963,7 @@ async fn schedule(seed: u64) {
     for member in 1..=all {
         let process = world.process(id(member));
         done = match is_new {
-            true => process.new_key(&chain(), t, &quiet).await,
+            true => process.new_key(&chain(), (t, algorithm), &quiet).await,
             false => Err(CustodyError::HasKey(chain())),
         };
         if let Err(CustodyError::HasKey(_)) = done {

@@ -10,8 +10,8 @@ use crate::config::{
     with_shared_settings, with_tables,
 };
 use crate::custody::Generation;
-use crate::frost::SigningShare;
 use crate::fs::{read_text, replace, sync};
+use crate::key_share::KeyShare;
 use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, KeystoreError, StoredKeys};
 use crate::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, always_meet,
@@ -143,12 +143,12 @@ impl KeyShares<'_> {
     }
 
     /// The share with this public half, in force or not.
-    pub fn share(&self, chain: &ChainId, public: &[u8]) -> Result<Option<SigningShare>, String> {
+    pub fn share(&self, chain: &ChainId, public: &[u8]) -> Result<Option<KeyShare>, String> {
         let Some(PresentShares { held, generations, .. }) = self.present(chain)? else {
             return Ok(None);
         };
         let all = generations.into_iter().map(|held| held.share);
-        let is_it = |share: &SigningShare| share.verifying_share().to_bytes() == *public;
+        let is_it = |share: &KeyShare| share.public() == public;
         Ok(std::iter::once(held.share).chain(all).find(is_it))
     }
 
@@ -157,7 +157,7 @@ impl KeyShares<'_> {
     pub fn hold(
         &self,
         key: ClusterKey,
-        share: &SigningShare,
+        share: &KeyShare,
         first: &Record,
         now: UnixMillis,
     ) -> Result<Generation, String> {

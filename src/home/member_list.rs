@@ -226,7 +226,7 @@ mod tests {
             public_key: PublicKey::ed25519([9; 32]),
             threshold: Threshold::new(2, 3).ok(),
             generation: 1,
-            verifying_shares: (1..=3).map(|number| (id(number), [1; 32])).collect(),
+            verifying_shares: (1..=3).map(|number| (id(number), vec![1; 32])).collect(),
         };
         Cluster::new(1, (1..=3).map(member).collect(), vec![key]).unwrap()
     }

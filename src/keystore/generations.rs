@@ -9,7 +9,7 @@ use zeroize::Zeroizing;
 
 use super::record;
 use super::{HeldShare, Keystore, KeystoreError, SHARES, cluster_key, former_name, not_in_cluster};
-use crate::frost::SigningShare;
+use crate::key_share::KeyShare;
 use crate::store::Batch;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId, Reader, SetupHash};
 
@@ -25,7 +25,7 @@ pub struct HeldGeneration {
     /// The key as a member list has it.
     pub key: ClusterKey,
     pub setup: SetupHash,
-    pub share: SigningShare,
+    pub share: KeyShare,
 }
 
 impl Keystore {
@@ -36,7 +36,7 @@ impl Keystore {
         cluster: &Cluster,
         next: &Cluster,
         chain: &ChainId,
-        share: &SigningShare,
+        share: &KeyShare,
     ) -> Result<(), KeystoreError> {
         self.compare_members(next)?;
         let key_in = |list: &Cluster| list.keys().get(chain).map(|key| key.public_key.clone());
@@ -59,13 +59,15 @@ impl Keystore {
         batch: Batch,
         cluster: &Cluster,
         chain: &ChainId,
-        share: &SigningShare,
+        share: &KeyShare,
     ) -> Result<Batch, KeystoreError> {
         let key = cluster_key(cluster, chain)?;
         let setup = cluster.key_hash(chain).ok_or_else(|| not_in_cluster(chain))?;
         let sealed = super::sealed(self.me(), cluster, chain, share)?;
         let mut value = Zeroizing::new(Vec::with_capacity(
-            sealed.len().saturating_add(key.verifying_shares.len().saturating_mul(34)),
+            sealed
+                .len()
+                .saturating_add(key.verifying_shares.values().map(|share| 2 + share.len()).sum()),
         ));
         value.extend(sealed.iter());
         for (member, share) in &key.verifying_shares {
@@ -164,7 +166,7 @@ impl Keystore {
         let Some(value) = self.records.get(GENERATIONS, &name(chain, setup))? else {
             return Ok(None);
         };
-        let sealed = value.get(..record::KEY_BYTES).unwrap_or(&value);
+        let sealed = value.get(..record::key_bytes(&value)).unwrap_or(&value);
         self.decoded(sealed).map(Some)
     }
 
@@ -200,12 +202,14 @@ fn name(chain: &ChainId, setup: SetupHash) -> Vec<u8> {
 
 /// The record of a share, then each member's public share: its number (2 bytes, big-endian) and the point.
 fn decode(chain: &ChainId, value: &[u8]) -> Option<HeldGeneration> {
-    let (sealed, public) = value.split_at_checked(record::KEY_BYTES)?;
+    let (sealed, public) = value.split_at_checked(record::key_bytes(value))?;
     let HeldShare { share, threshold, generation, public_key, key_hash } =
         HeldShare::decode(sealed)?;
-    let (mut rest, mut verifying_shares) = (Reader(public), BTreeMap::<MemberId, [u8; 32]>::new());
-    while !rest.0.is_empty() {
-        verifying_shares.insert(rest.member()?, rest.take()?);
+    let mut verifying_shares = BTreeMap::new();
+    for entry in public.chunks(2 + share.public().len()) {
+        let mut rest = Reader(entry);
+        let member = rest.member().filter(|_| rest.0.len() == share.public().len())?;
+        verifying_shares.insert(member, rest.0.to_vec());
     }
     let key = ClusterKey {
         chain: chain.clone(),

@@ -6,15 +6,20 @@ use std::fmt::Display;
 use zeroize::Zeroizing;
 
 use super::HeldShare;
-use crate::frost::SigningShare;
+use crate::key_share::KeyShare;
 use crate::types::{
     Algorithm, CertificatePin, Cluster, ClusterKey, MemberId, PublicKey, Reader, SetupHash,
     Threshold,
 };
 
 const FORMAT: u8 = 1;
-/// Format, t, n, generation, hash, public key, share.
-pub(super) const KEY_BYTES: usize = 1 + 2 + 2 + 4 + 32 + 32 + 32;
+/// Of the share of a BLS12-381 key. Releases without those take it for damage, and use no other share in its place.
+const BLS_FORMAT: u8 = 2;
+
+/// The length of the record that these bytes begin with: format, t, n, generation, hash, public key, share.
+pub(super) fn key_bytes(record: &[u8]) -> usize {
+    1 + 2 + 2 + 4 + 32 + if record.first() == Some(&BLS_FORMAT) { 96 } else { 32 } + 32
+}
 
 /// Who the members were, and which of them this is. The pins are there to name what changed.
 #[derive(Debug, PartialEq, Eq)]
@@ -81,14 +86,16 @@ impl SealedMembers {
 pub(super) fn seal(
     cluster: &Cluster,
     key: &ClusterKey,
-    share: &SigningShare,
+    share: &KeyShare,
 ) -> Option<Zeroizing<Vec<u8>>> {
-    if key.public_key.algorithm() != Algorithm::Ed25519 {
-        return None;
-    }
+    let format = match key.public_key.algorithm() {
+        Algorithm::Ed25519 => FORMAT,
+        Algorithm::Bls12381 => BLS_FORMAT,
+        _ => return None,
+    };
     // With its capacity from the start: growing would leave copies of the share behind.
-    let mut bytes = Zeroizing::new(Vec::with_capacity(KEY_BYTES));
-    bytes.push(FORMAT);
+    let mut bytes = Zeroizing::new(Vec::with_capacity(key_bytes(&[format])));
+    bytes.push(format);
     bytes.extend(key.threshold?.t().to_be_bytes());
     bytes.extend(key.threshold?.n().to_be_bytes());
     bytes.extend(key.generation.to_be_bytes());
@@ -102,13 +109,18 @@ impl HeldShare {
     /// Reads what [`seal`] wrote.
     pub(super) fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = Reader(bytes);
-        rest.take().filter(|format| *format == [FORMAT])?;
+        let [format] = rest.take()?;
         // I6 holds for what was sealed, too.
         let threshold = Threshold::new(rest.u16()?, rest.u16()?).ok()?;
         let generation = u32::from_be_bytes(rest.take()?);
         let key_hash = SetupHash(rest.take()?);
-        let public_key = PublicKey::ed25519(rest.take()?);
-        let share = SigningShare::from_bytes(&Zeroizing::new(rest.take::<32>()?)).ok()?;
+        let public_key = match format {
+            FORMAT => PublicKey::ed25519(rest.take()?),
+            BLS_FORMAT => PublicKey::bls12381(rest.take()?),
+            _ => return None,
+        };
+        let share =
+            KeyShare::from_bytes(public_key.algorithm(), &Zeroizing::new(rest.take()?)).ok()?;
         rest.0.is_empty().then_some(Self { share, threshold, generation, public_key, key_hash })
     }
 

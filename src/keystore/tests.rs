@@ -1,8 +1,7 @@
 use std::collections::BTreeSet;
 
 use super::*;
-use crate::types::CertificatePin;
-use crate::types::Member;
+use crate::types::{Algorithm, CertificatePin, Member};
 
 pub(super) fn id(number: u64) -> MemberId {
     MemberId::new(number).unwrap()
@@ -12,10 +11,10 @@ pub(super) fn chain() -> ChainId {
     ChainId::new("cosmoshub-4").unwrap()
 }
 
-pub(super) fn share(number: u8) -> SigningShare {
+pub(super) fn share(number: u8) -> KeyShare {
     let mut bytes = [0; 32];
     bytes[0] = number;
-    SigningShare::from_bytes(&bytes).unwrap()
+    KeyShare::from_bytes(Algorithm::Ed25519, &bytes).unwrap()
 }
 
 fn members() -> Vec<Member> {
@@ -33,9 +32,7 @@ fn key() -> ClusterKey {
         public_key: PublicKey::ed25519([9; 32]),
         threshold: Some(Threshold::new(4, 4).unwrap()),
         generation: 1,
-        verifying_shares: (1..=4)
-            .map(|n| (id(u64::from(n)), share(n).verifying_share().to_bytes()))
-            .collect(),
+        verifying_shares: (1..=4).map(|n| (id(u64::from(n)), share(n).public().clone())).collect(),
     }
 }
 
@@ -206,7 +203,7 @@ fn names_what_was_edited_in_the_member_list() {
     let refused = kept.store.keys(&later, [&chain()]).unwrap_err().to_string();
     assert!(refused.contains("(generation 1, and cluster.toml has 2)"), "{refused}");
     let shares = with(|key| {
-        key.verifying_shares.insert(id(1), [1; 32]);
+        key.verifying_shares.insert(id(1), vec![1; 32]);
     });
     of_key(&shares, "verifying shares are not the sealed ones");
     let mut fewer = key();

@@ -1,4 +1,4 @@
-//! One thread for what takes milliseconds to compute: hashes of long vote extensions.
+//! One thread for what takes milliseconds to compute: hashes of long vote extensions, and BLS signatures.
 //!
 //! Jobs never wait for anything else, and the queue is bounded: a validator sends one request at a
 //! time, a member holds a permit for each unread message, and the engine refuses further long

@@ -19,14 +19,14 @@ use super::unserved_key::unserved_key;
 use crate::custody::{
     Adoption, Brought, Bytes, CustodyError, Generation, Local, Member, Past, Vault, Wish,
 };
-use crate::frost::SigningShare;
 use crate::home::{
     HeldGeneration, KeyShares, KnownShares, MemberChange, PresentShares, RunningHome, generation_of,
 };
+use crate::key_share::KeyShare;
 use crate::privval::Dialect;
 use crate::protocol::KnownSigners;
 use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
-use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
+use crate::types::{Algorithm, ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
 
 /// A renewal needs no operator's consent, unless a member knows other holders than the rest.
@@ -73,8 +73,9 @@ pub(super) async fn carry_out(
         drop(replies.send(ControlReply::Shares(made)));
     };
     match request {
-        ControlRequest::NewKey { chain, threshold } => {
-            made(&maker.new_key(&chain, threshold, &say).await.map_err(text)?)
+        ControlRequest::NewKey { chain, threshold, is_bls } => {
+            let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
+            made(&maker.new_key(&chain, (threshold, algorithm), &say).await.map_err(text)?)
         }
         ControlRequest::AdoptShard(shard) => match maker.adopt(shard, &say).await.map_err(text)? {
             Adoption::Done(key) => made(&key),
@@ -159,7 +160,7 @@ impl Vault for HomeVault {
         .await
     }
 
-    async fn share(&self, chain: &ChainId, public: Bytes) -> Result<SigningShare, String> {
+    async fn share(&self, chain: &ChainId, public: Bytes) -> Result<KeyShare, String> {
         let chain = chain.clone();
         self.blocking(move |home, _| {
             home.open()?.share(&chain, &public.0)?.ok_or_else(|| NO_SHARE.to_owned())
@@ -170,7 +171,7 @@ impl Vault for HomeVault {
     async fn hold(
         &self,
         key: ClusterKey,
-        share: SigningShare,
+        share: KeyShare,
         past: Past,
     ) -> Result<Generation, String> {
         let (chain, first) = (key.chain.clone(), self.first_record(&key, past));

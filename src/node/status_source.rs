@@ -26,7 +26,7 @@ use crate::ops::{
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
 use crate::signing::{ChainSnapshot, RecoverySnapshot, Snapshot};
-use crate::types::{ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
+use crate::types::{Algorithm, ChainId, Cluster, Height, Hrs, MemberId, Refusal, UnixMillis};
 use crate::validator::{ConnectionState, Control};
 
 /// A signing engine that takes longer is shown as not alive.
@@ -294,7 +294,8 @@ impl StatusSource {
             misfit,
             counts,
             raw: engine.request_stats.raw_of(chain),
-            nonces_ready: (!facts.is_whole).then_some(nonces_ready),
+            nonces_ready: (!facts.is_whole && facts.public_key.algorithm() == Algorithm::Ed25519)
+                .then_some(nonces_ready),
         }
     }
 

@@ -4,8 +4,10 @@
 //! coordinator does.
 
 mod approvals;
+mod bls;
 pub(crate) mod chain_queue;
 mod commitments;
+mod first_shares;
 pub(crate) mod member_table;
 mod open_sets;
 mod outcomes;
@@ -293,6 +295,7 @@ impl Coordinator {
                 self.blame(&chain, id, &culprits, present);
                 self.settle_if_complete(&chain, id, present);
             }
+            AnswerBody::BlsShares(shares) => self.take_shares(&chain, id, member, shares),
             AnswerBody::Approval(approval) => {
                 self.approved(&chain, id, member, approval, evidence.into_approval(), present);
             }

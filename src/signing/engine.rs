@@ -76,6 +76,8 @@ pub struct Engine<R> {
     /// Admitted requests whose shares are still to be computed.
     work: VecDeque<Work>,
     raw_work: VecDeque<RawWork>,
+    /// How many requests for raw bytes are being computed beside the engine.
+    raw_beside: usize,
     isolation: Isolation,
     /// When leadership was last transferred because of a slow disk.
     handed_over: Option<Instant>,
@@ -121,7 +123,7 @@ impl<R: TryCryptoRng> Engine<R> {
         participant.open_pool(Caller::Own);
 
         let whole = keys.values().filter(|key| key.is_whole()).map(|key| key.chain.clone());
-        let has_shares = keys.values().any(|key| !key.is_whole());
+        let has_shares = keys.values().any(|key| key.has_nonces());
         Self {
             requests: Requests::new(failing, options.keep_open),
             whole_keys: WholeKeys::new(whole),
@@ -129,6 +131,7 @@ impl<R: TryCryptoRng> Engine<R> {
             nonces: NonceSupply::new(rng, has_shares),
             work: VecDeque::new(),
             raw_work: VecDeque::new(),
+            raw_beside: 0,
             isolation: Isolation::new(now),
             handed_over: None,
             next_ping: now,
@@ -268,7 +271,12 @@ impl<R: TryCryptoRng> Engine<R> {
     pub fn work_raw(&mut self, now: Instant) -> bool {
         let Some(work) = self.raw_work.pop_front() else { return false };
         self.cx.now = now;
-        let ready = self.cx.participant.compute_raw(work);
+        if work.is_long() {
+            self.raw_beside = self.raw_beside.saturating_add(1);
+            self.cx.effects.push(Effect::Compute(Box::new(Task::raw_shares(work, self.cx.me))));
+            return true;
+        }
+        let ready = work.compute(self.cx.me);
         self.cx.respond_raw(ready);
         self.run_actions();
         true
@@ -296,6 +304,15 @@ impl<R: TryCryptoRng> Engine<R> {
                 let ready = cx.participant.computed(&chain, caller, made);
                 cx.respond_all(ready);
             }
+            Done::RawShares(ready) => {
+                self.raw_beside = self.raw_beside.saturating_sub(1);
+                cx.respond_raw(ready);
+            }
+            Done::Sum { chain, summed } => {
+                let (coordinator, present) = cx.coordinating();
+                coordinator.summed(&chain, summed, present);
+            }
+            Done::RawSum(summed) => cx.coordinator.raw_summed(summed, cx.now),
             Done::Packages { chain, session, packages } => {
                 let (coordinator, present) = cx.coordinating();
                 coordinator.prepared(&chain, session, packages, present);
@@ -456,7 +473,11 @@ impl<R: TryCryptoRng> Engine<R> {
     fn raw_share_request(&mut self, caller: Caller, request: RawShareRequest) {
         let cx = &mut self.cx;
         let over = cx.superseded(request.sets.iter().flat_map(SigningSet::named));
-        match cx.participant.admit_raw(caller, request, self.raw_work.len()) {
+        match cx.participant.admit_raw(
+            caller,
+            request,
+            self.raw_work.len().saturating_add(self.raw_beside),
+        ) {
             Ok(work) => self.raw_work.push_back(work),
             Err(refusal) => {
                 cx.report_superseded(caller, over);
@@ -466,7 +487,7 @@ impl<R: TryCryptoRng> Engine<R> {
         self.nonces.top_up(cx, caller);
     }
 
-    /// Takes a request for an approval of a whole key.
+    /// Takes a request for an approval of a whole key, or for shares of a BLS signature.
     fn approval_request(&mut self, caller: Caller, from: MemberId, request: ApprovalRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
@@ -479,6 +500,7 @@ impl<R: TryCryptoRng> Engine<R> {
             cx.effects.push(Effect::Write { chain, record });
         }
         cx.respond_all(approving.ready);
+        self.work.extend(approving.work);
     }
 
     /// Another member forwards a request of its validator, for this member to coordinate.

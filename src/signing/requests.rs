@@ -314,7 +314,7 @@ impl Requests {
             extension: pending.extension.clone(),
             signed: signed.clone(),
         };
-        if !check.extension.as_ref().is_some_and(Extension::is_long) {
+        if !key.is_slow() && !check.extension.as_ref().is_some_and(Extension::is_long) {
             let genuine = check.genuine();
             return self.checked(cx, peer, forwarded, genuine);
         }

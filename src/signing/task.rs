@@ -1,21 +1,25 @@
-//! Computations on long extensions, done beside the engine. Hashing a megabyte takes milliseconds,
+//! Computations on long extensions and with BLS keys, done beside the engine. Hashing a megabyte or a pairing takes milliseconds,
 //! and the votes of other chains must not wait for it.
 //!
 //! The engine returns a [`Task`] as an effect. The composition root runs it and returns the
 //! [`Computed`] result as an input. Only a task can create that result, so its signatures are
 //! verified and its shares still wait for their watermark (I3, I5).
 
-use std::collections::BTreeMap;
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::backend::{KeyFault, Signatures};
+use crate::bls::{self, SignatureShare};
 use crate::frost::{NonceCommitment, SigningPackage};
 use crate::privval::{Extension, Fields};
 use crate::protocol::{Forwarded, Part, SessionId, Signed};
 use crate::signing::verified::{Content, Made, message_of};
-use crate::types::{ChainId, MemberId};
+use crate::types::{ChainId, MemberId, Signature};
 use cosigner_core::key::ChainKey;
-use cosigner_core::participant::{Caller, PendingResponse, ReadyResponse, Work};
+use cosigner_core::participant::{
+    Caller, PendingResponse, RawReadyResponse, RawWork, ReadyResponse, Work,
+};
 use cosigner_core::verified::{Verified, extension_is_signed};
 
 pub struct Task(Job);
@@ -24,7 +28,10 @@ pub struct Computed(Done);
 
 enum Job {
     Shares { work: Box<Work>, me: MemberId, known: Vec<NonceCommitment> },
+    RawShares { work: Box<RawWork>, me: MemberId },
     Packages(Packages),
+    Sum(Sum, Content),
+    RawSum(Sum, Vec<u8>),
     Forwarded { check: Check, peer: MemberId, forwarded: Forwarded },
     KeyUsed { key: Arc<ChainKey>, content: Content, signatures: Signatures },
 }
@@ -32,6 +39,9 @@ enum Job {
 /// The result of a [`Job`].
 pub(crate) enum Done {
     Shares { chain: ChainId, caller: Caller, made: Result<PendingResponse, Box<ReadyResponse>> },
+    RawShares(RawReadyResponse),
+    Sum { chain: ChainId, summed: Summed<Made> },
+    RawSum(Summed<Signature>),
     Packages { chain: ChainId, session: SessionId, packages: Vec<(u32, SigningPackage)> },
     Forwarded { peer: MemberId, forwarded: Forwarded, genuine: Option<Verified> },
     KeyUsed { chain: ChainId, made: Result<Made, KeyFault> },
@@ -46,6 +56,23 @@ pub(crate) struct Packages {
     pub(crate) rounds: Vec<(u32, Part, BTreeMap<MemberId, NonceCommitment>)>,
 }
 
+/// For each member one share of each message.
+pub(crate) type Given = BTreeMap<MemberId, Vec<SignatureShare>>;
+
+/// The shares of t members of a BLS key.
+pub(crate) struct Sum {
+    pub(crate) key: Arc<ChainKey>,
+    pub(crate) session: SessionId,
+    pub(crate) shares: Given,
+}
+
+pub(crate) struct Summed<T> {
+    pub(crate) session: SessionId,
+    pub(crate) signers: Vec<MemberId>,
+    /// What has verified, or those whose shares are wrong.
+    pub(crate) outcome: Result<T, BTreeSet<MemberId>>,
+}
+
 pub(crate) struct Check {
     pub(crate) key: Arc<ChainKey>,
     pub(crate) fields: Fields,
@@ -56,6 +83,18 @@ pub(crate) struct Check {
 impl Task {
     pub(crate) fn shares(work: Work, me: MemberId, known: Vec<NonceCommitment>) -> Self {
         Self(Job::Shares { work: Box::new(work), me, known })
+    }
+
+    pub(crate) fn raw_shares(work: RawWork, me: MemberId) -> Self {
+        Self(Job::RawShares { work: Box::new(work), me })
+    }
+
+    pub(crate) const fn sum(sum: Sum, content: Content) -> Self {
+        Self(Job::Sum(sum, content))
+    }
+
+    pub(crate) const fn raw_sum(sum: Sum, bytes: Vec<u8>) -> Self {
+        Self(Job::RawSum(sum, bytes))
     }
 
     pub(crate) const fn packages(packages: Packages) -> Self {
@@ -82,7 +121,15 @@ impl Task {
                 let find = |raw: &_| known.iter().find(|known| known.raw() == *raw).cloned();
                 Done::Shares { chain, caller, made: work.pending_response(me, find) }
             }
+            Job::RawShares { work, me } => Done::RawShares(work.compute(me)),
             Job::Packages(packages) => packages.make(),
+            Job::Sum(sum, content) => {
+                Done::Sum { chain: sum.key.chain.clone(), summed: sum.of_vote(&content) }
+            }
+            Job::RawSum(sum, bytes) => {
+                let signature = sum.of_part(0).filter(|it| sum.key.verifier.accepts(&bytes, it));
+                Done::RawSum(sum.summed(signature, || vec![Cow::Borrowed(&bytes)]))
+            }
             Job::Forwarded { check, peer, forwarded } => {
                 Done::Forwarded { peer, forwarded, genuine: check.genuine() }
             }
@@ -111,6 +158,53 @@ impl Packages {
         };
         let packages = rounds.into_iter().filter_map(package).collect();
         Done::Packages { chain: key.chain.clone(), session, packages }
+    }
+}
+
+impl Sum {
+    /// I5: only the sums are verified, unless one is wrong.
+    fn of_vote(&self, content: &Content) -> Summed<Made> {
+        let vote = content.wants_vote.then(|| self.of_part(0)).flatten();
+        let signatures = Signatures { vote, extension: self.of_part(1), non_rp: self.of_part(2) };
+        let message =
+            |part| message_of(part, &self.key.chain, &content.fields, content.extension.as_ref());
+        let made = Made::check(&self.key, content, signatures).ok();
+        self.summed(made, || Part::ALL.into_iter().filter_map(message).collect())
+    }
+
+    fn shares_of(&self, part: usize) -> BTreeMap<MemberId, SignatureShare> {
+        self.shares
+            .iter()
+            .filter_map(|(member, shares)| Some((*member, *shares.get(part)?)))
+            .collect()
+    }
+
+    fn of_part(&self, part: usize) -> Option<Signature> {
+        bls::sum(&self.shares_of(part))
+    }
+
+    /// Without a result, names the members that have not given the right share of each message, and no other.
+    fn summed<'m, T>(
+        &self,
+        result: Option<T>,
+        messages: impl FnOnce() -> Vec<Cow<'m, [u8]>>,
+    ) -> Summed<T> {
+        let signers: Vec<MemberId> = self.shares.keys().copied().collect();
+        let culprits = || {
+            let messages = messages();
+            let miscounted =
+                self.shares.iter().filter(|(_, shares)| shares.len() != messages.len());
+            let wrong = messages
+                .iter()
+                .enumerate()
+                .flat_map(|(part, message)| self.key.culprits(message, &self.shares_of(part)));
+            let culprits: BTreeSet<MemberId> =
+                miscounted.map(|(member, _)| *member).chain(wrong).collect();
+            // The member list does not fit its key. The same shares must not be added up again and again.
+            if culprits.is_empty() { signers.iter().copied().collect() } else { culprits }
+        };
+        let outcome = result.ok_or_else(culprits);
+        Summed { session: self.session, signers, outcome }
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod absent;
 mod begin;
+mod bls;
 mod cheats;
 mod cheats_stop;
 mod cheats_walks;

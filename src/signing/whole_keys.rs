@@ -141,7 +141,9 @@ impl WholeKeys {
         };
         let made = match result {
             Err(fault) => Err(fault),
-            Ok(signatures) if content.extension.as_ref().is_some_and(Extension::is_long) => {
+            Ok(signatures)
+                if key.is_slow() || content.extension.as_ref().is_some_and(Extension::is_long) =>
+            {
                 let task = Task::key_used(key.clone(), content.clone(), signatures);
                 return cx.effects.push(Effect::Compute(Box::new(task)));
             }

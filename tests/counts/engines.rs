@@ -83,7 +83,7 @@ impl Engines {
             public_key: dealt.public_key.clone(),
             threshold: Some(threshold),
             generation: 1,
-            verifying_shares: shares.map(|(&id, share)| (id, share.to_bytes())).collect(),
+            verifying_shares: shares.map(|(&id, share)| (id, share.to_bytes().to_vec())).collect(),
         };
         let members: BTreeSet<MemberId> = dealt.shares.keys().copied().collect();
         let (directory, now) = (tempfile::tempdir().unwrap(), Instant::now());

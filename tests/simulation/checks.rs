@@ -35,6 +35,13 @@ impl World {
             format!("{what} of {hrs} {} in {} {set}", &content[..8], &session[..])
         });
         let place = (gave.session.as_str(), gave.set);
+        let is_bls = self.dealt.key.is_split_bls();
+        if is_bls {
+            self.oracle.given.insert((pid, gave.session.clone(), 0));
+        }
+        if gave.kind == "raw" && is_bls {
+            return;
+        }
         if gave.kind == "raw" {
             let result = self.oracle.give_share((pid, member), "raw", None, place);
             return self.keeps(result, "raw");
@@ -55,6 +62,9 @@ impl World {
         }
         let result = match gave.what == "gave a grant" {
             true => self.oracle.give_approval(member, &gave.hrs, &gave.content, &gave.session),
+            false if is_bls => {
+                self.oracle.give_bls_share(member, &gave.hrs, &gave.content, &gave.session)
+            }
             false => {
                 let content = Some(gave.content.as_str());
                 self.oracle.give_share((pid, member), &gave.hrs, content, place)
@@ -72,8 +82,12 @@ impl World {
         }
         match message {
             Message::Answer(answer) => {
-                let AnswerBody::Shares(shares) = &answer.body else { return };
                 let session = hex::encode(answer.session.0);
+                let is_bls = matches!(answer.body, AnswerBody::BlsShares(_));
+                if is_bls && !self.oracle.given.contains(&(pid, session.clone(), 0)) {
+                    self.broke("a share leaves only through the rule", None);
+                }
+                let AnswerBody::Shares(shares) = &answer.body else { return };
                 for share in shares.iter().filter(|it| it.part == Part::Vote) {
                     if !self.oracle.given.contains(&(pid, session.clone(), share.set)) {
                         self.broke("a share leaves only through the rule", None);

@@ -6,7 +6,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use cosigner::custody::Generation;
-use cosigner::frost::SigningShare;
+use cosigner::key_share::KeyShare;
 use cosigner::protocol::KnownSigners;
 use cosigner::signing::{ChainKey, Input, UnservedKey};
 use cosigner::types::{Cluster, ClusterKey, MemberId, always_meet};
@@ -69,14 +69,14 @@ impl KeyShares {
     }
 
     /// As `KeyShares::share`.
-    pub fn share(&self, public: &[u8]) -> Option<SigningShare> {
-        let all = self.held.values().map(|(_, share)| SigningShare::from_bytes(share).unwrap());
-        let mut all = all.filter(|share| share.verifying_share().to_bytes() == *public);
+    pub fn share(&self, public: &[u8]) -> Option<KeyShare> {
+        let all = self.held.values().map(|(key, share)| share_of(key, share));
+        let mut all = all.filter(|share| share.public() == public);
         all.next().filter(|_| self.is_holder())
     }
 
     /// As `KeyShares::hold`.
-    pub fn hold(&mut self, key: ClusterKey, share: &SigningShare) -> Result<Generation, String> {
+    pub fn hold(&mut self, key: ClusterKey, share: &KeyShare) -> Result<Generation, String> {
         let signers = |key: &ClusterKey| (holders(key), key.threshold.unwrap());
         let listed = self.cluster.keys().get(chain()).filter(|key| self.holds(key));
         let mut known = self.held.values().map(|(key, _)| key).chain(listed).map(signers);
@@ -158,7 +158,7 @@ impl KeyShares {
     pub fn given(&self) -> Option<Input> {
         let present = self.in_force().filter(|_| self.is_holder())?;
         let key = |(generation, (listed, share)): (&Generation, &(ClusterKey, [u8; 32]))| {
-            let share = SigningShare::from_bytes(share).unwrap();
+            let share = share_of(listed, share);
             let key = ChainKey::new(self.me, listed, generation.setup, share).unwrap();
             Arc::new(key.with_dialect(dialect()))
         };
@@ -181,6 +181,10 @@ impl fmt::Debug for KeyShares {
         let settled = if self.unsettled.is_none() { "settled" } else { "unsettled" };
         write!(f, "shares {held:?}, in force {in_force:?} of {holders:?}, {settled}")
     }
+}
+
+fn share_of(key: &ClusterKey, bytes: &[u8; 32]) -> KeyShare {
+    KeyShare::from_bytes(key.public_key.algorithm(), bytes).unwrap()
 }
 
 fn holders(key: &ClusterKey) -> BTreeSet<MemberId> {

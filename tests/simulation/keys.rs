@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock, Mutex};
 
 use cosigner::backend::{Approved, Signatures};
-use cosigner::frost::deal::deal;
+use cosigner::key_share::split;
 use cosigner::privval::{Dialect, RawBytes};
 use cosigner::protocol::Identity;
 use cosigner::signing::{ChainKey, WholeKeyInfo};
@@ -14,7 +14,7 @@ use cosigner::types::{
 };
 use ed25519_dalek::{Signer as _, SigningKey};
 
-use super::plan::Shape;
+use super::plan::{Plan, Shape};
 use super::random::Rng;
 
 /// The key as it is at first.
@@ -28,7 +28,7 @@ pub struct Dealt {
     pub key: Arc<ChainKey>,
 }
 
-static KEYS: LazyLock<Mutex<BTreeMap<(Shape, u16), Dealt>>> = LazyLock::new(Mutex::default);
+static KEYS: LazyLock<Mutex<BTreeMap<(Shape, u16, bool), Dealt>>> = LazyLock::new(Mutex::default);
 
 static IDENTITIES: LazyLock<BTreeMap<MemberId, Identity>> = LazyLock::new(|| {
     let make = |id| (MemberId::new(id).unwrap(), Identity::generate().unwrap());
@@ -51,12 +51,13 @@ pub fn dialect() -> Dialect {
     Dialect { raw_bytes: RawBytes::SignBytes, ..Dialect::default() }
 }
 
-/// A key of this shape, in a list with so many members more.
-pub fn dealt(shape: Shape, others: u16) -> Dealt {
-    KEYS.lock().unwrap().entry((shape, others)).or_insert_with(|| make(shape, others)).clone()
+/// The key of a schedule.
+pub fn dealt(plan: &Plan) -> Dealt {
+    let kind = (plan.shape, plan.others, plan.is_bls());
+    KEYS.lock().unwrap().entry(kind).or_insert_with(|| make(kind)).clone()
 }
 
-fn make(shape: Shape, others: u16) -> Dealt {
+fn make((shape, others, is_bls): (Shape, u16, bool)) -> Dealt {
     let listed = |id: u64| {
         let id = MemberId::new(id).unwrap();
         Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }
@@ -76,21 +77,23 @@ fn make(shape: Shape, others: u16) -> Dealt {
         return Dealt { cluster, shares: BTreeMap::new(), key };
     };
     let threshold = Threshold::new(t, n).unwrap();
-    let dealt = deal(&[3; 32], threshold, &mut Rng::new(7)).unwrap();
-    let public = dealt.verifying_shares.iter();
+    let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
+    let holders = (threshold, &cluster.members().keys().copied().collect());
+    let (public_key, dealt) =
+        split(algorithm, &[3; 32], holders, &mut Rng::new(7), |_, _| ()).unwrap();
     let listed = ClusterKey {
         chain: chain().clone(),
-        public_key: dealt.public_key.clone(),
+        public_key,
         threshold: Some(threshold),
         generation: 1,
-        verifying_shares: public.map(|(&id, share)| (id, share.to_bytes())).collect(),
+        verifying_shares: dealt.iter().map(|(&id, share)| (id, share.public().clone())).collect(),
     };
     cluster = cluster.with_key(listed.clone()).unwrap();
     if others > 0 {
         cluster = cluster.with_members(members(n + others)).unwrap();
     }
-    let shares = dealt.shares.iter().map(|(id, share)| (*id, *share.to_bytes())).collect();
-    let (me, share) = dealt.shares.into_iter().next().unwrap();
+    let shares = dealt.iter().map(|(id, share)| (*id, *share.to_bytes())).collect();
+    let (me, share) = dealt.into_iter().next().unwrap();
     let setup = cluster.key_hash(chain()).unwrap();
     let key = ChainKey::new(me, &listed, setup, share).unwrap().with_dialect(dialect());
     Dealt { cluster, shares, key: Arc::new(key) }

@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use cosigner::frost::{HedgeSecret, RawCommitment, RawShare, commit};
 use cosigner::privval::Fields;
 use cosigner::protocol::{
-    Answer, AnswerBody, Declined, Failure, Forward, Forwarded, KnownWatermark, Message, Part,
-    RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare, ShareRequest, Signed,
-    SignedIncarnation, Signer, SigningSet, Standing, Verdict,
+    Answer, AnswerBody, ApprovalRequest, Declined, Failure, Forward, Forwarded, KnownWatermark,
+    Message, Part, RecoveryAnswer, RecoveryBody, Report, RequestId, SessionId, SetShare,
+    ShareRequest, Signed, SignedIncarnation, Signer, SigningSet, Standing, Verdict,
 };
 use cosigner::types::{Algorithm, Height, Incarnation, MemberId, Round, Signature, Timestamp};
 use cosigner::watermark::{Denial, Mark};
@@ -133,6 +133,16 @@ impl World {
                 let shares = shares.into_iter().map(other).collect();
                 AnswerBody::Shares(shares)
             }
+            (AnswerBody::BlsShares(mut shares), draw @ 0..=3) => {
+                for share in &mut shares {
+                    // The opposite point, or any bytes.
+                    match draw {
+                        0 => share.0 = self.rng.bytes(),
+                        _ => share.0[0] ^= 0x20,
+                    }
+                }
+                AnswerBody::BlsShares(shares)
+            }
             (AnswerBody::Denied(_), _) => AnswerBody::Failed(Failure::UnknownNonce),
             _ => {
                 let [asked, recorded] = [5, 6].map(|height| Height::new(height).unwrap());
@@ -203,7 +213,10 @@ impl World {
     }
 
     fn no_signature(&mut self) -> Signature {
-        Signature::new(Algorithm::Ed25519, self.rng.bytes::<64>())
+        match self.dealt.key.is_split_bls() {
+            true => Signature::new(Algorithm::Bls12381, self.rng.bytes::<96>()),
+            false => Signature::new(Algorithm::Ed25519, self.rng.bytes::<64>()),
+        }
     }
 
     fn spoil_end(&mut self, forwarded: Forwarded) -> Forwarded {
@@ -342,6 +355,23 @@ impl World {
             let mut chosen = BTreeSet::new();
             while chosen.len() < self.oracle.needed - 1 && chosen.len() < others.len() {
                 chosen.insert(self.rng.pick(&others));
+            }
+            if self.dealt.key.is_split_bls() {
+                let known =
+                    |member: &MemberId| Some((*member, *self.lies.incarnations.get(member)?));
+                let request = ApprovalRequest {
+                    session: SessionId(self.rng.bytes()),
+                    chain: chain().clone(),
+                    key: self.dealt.key.id,
+                    setup: self.dealt.key.setup,
+                    asked: chosen.iter().filter_map(known).chain([(me, own)]).collect(),
+                    fields: self.made_up(height, step, block),
+                    extension: None,
+                };
+                for member in chosen {
+                    self.say(me, links[&member], Message::ApprovalRequest(request.clone()));
+                }
+                continue;
             }
             let mut signers = BTreeMap::new();
             for member in &chosen {

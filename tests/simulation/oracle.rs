@@ -218,6 +218,26 @@ impl Oracle {
         self.one_content(member, hrs, content)
     }
 
+    /// A share of a BLS signature is given. Those of one session are added up.
+    ///
+    /// # Errors
+    /// The promise that it breaks.
+    pub fn give_bls_share(
+        &mut self,
+        member: MemberId,
+        hrs: &str,
+        content: &str,
+        session: &str,
+    ) -> Result<(), String> {
+        self.give_approval(member, hrs, content, session)?;
+        let givers = &self.approvals[&(session.to_owned(), content.to_owned())];
+        if givers.len() + usize::from(self.lawless.is_some()) < self.needed {
+            return Ok(());
+        }
+        self.stays_below(hrs)?;
+        Self::one(&mut self.completed, hrs, content, "two contents are never complete")
+    }
+
     /// I7: whether enough have approved this, in one session, the user included.
     pub fn is_approved(&self, member: MemberId, content: &str) -> bool {
         let mut sessions = self.approvals.iter().filter(|((_, approved), _)| approved == content);

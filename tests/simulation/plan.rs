@@ -279,6 +279,11 @@ impl Plan {
         Some((member, cheat))
     }
 
+    /// The key is one of BLS12-381. Rarely: a pairing costs as much as twenty FROST signatures.
+    pub fn is_bls(&self) -> bool {
+        !self.shape.is_whole() && self.seed % 25 == 7
+    }
+
     pub fn members(&self) -> BTreeSet<MemberId> {
         (1..=u64::from(self.shape.n() + self.others)).map(|id| MemberId::new(id).unwrap()).collect()
     }

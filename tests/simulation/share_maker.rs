@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use cosigner::custody::{Bytes, Call, CallReply, Generation, Local, Member, Peers, Vault};
-use cosigner::frost::SigningShare;
+use cosigner::key_share::KeyShare;
 use cosigner::signing::{Input, Snapshot};
 use cosigner::types::{ChainId, ClusterKey, MemberId, UnixMillis};
 use cosigner::watermark::{JumpLimit, Record, Stored};
@@ -114,7 +114,7 @@ impl Vault for HomeVault {
         .await
     }
 
-    async fn share(&self, _: &ChainId, public: Bytes) -> Result<SigningShare, String> {
+    async fn share(&self, _: &ChainId, public: Bytes) -> Result<KeyShare, String> {
         let no_share = || "has no share of this key".to_owned();
         self.home(move |home| home.keys.share(&public.0).ok_or_else(no_share)).await
     }
@@ -122,7 +122,7 @@ impl Vault for HomeVault {
     async fn hold(
         &self,
         key: ClusterKey,
-        share: SigningShare,
+        share: KeyShare,
         _: cosigner::custody::Past,
     ) -> Result<Generation, String> {
         self.change(move |home| home.keys.hold(key, &share)).await

@@ -78,6 +78,7 @@ pub fn brief(message: &Message) -> String {
         Message::Answer(answer) => {
             let what = match &answer.body {
                 AnswerBody::Shares(shares) => format!("{} shares", shares.len()),
+                AnswerBody::BlsShares(shares) => format!("{} BLS shares", shares.len()),
                 AnswerBody::Approval(_) => "an approval".to_owned(),
                 AnswerBody::Denied(why) => format!("denied: {why}"),
                 AnswerBody::Failed(why) => format!("failed: {why:?}"),

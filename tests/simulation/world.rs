@@ -204,7 +204,7 @@ pub struct World {
 impl World {
     pub fn new(plan: Plan, root: PathBuf, story: Story) -> Self {
         let mut rng = Rng::new(plan.seed ^ 0x5eed);
-        let dealt = dealt(plan.shape, plan.others);
+        let dealt = dealt(&plan);
         let (mut homes, mut machines, mut seats) = (Vec::new(), Vec::new(), Vec::new());
         for (index, member) in plan.members().into_iter().enumerate() {
             let dir = root.join(format!("home-{member}"));

@@ -1,29 +1,29 @@
 //! Splitting a validator's key: run once, offline, in a short process.
 
-mod prove;
+pub(crate) mod prove;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use curve25519_dalek::edwards::EdwardsPoint;
-use curve25519_dalek::scalar::{Scalar, clamp_integer};
-use curve25519_dalek::traits::Identity as _;
+use group::Group as _;
 use rand_core::TryCryptoRng;
-use sha2::{Digest as _, Sha512};
-use zeroize::Zeroizing;
 
+use super::curve::identifier;
 pub use super::error::DealError;
 use super::vsss::split;
-use super::{SigningShare, VerifyingShare};
+use super::{Curve, Ed25519, PublicShareIn, ShareIn};
 use crate::types::{MemberId, PublicKey, Threshold};
 
+/// An Ed25519 key, split.
+pub type Dealt = DealtIn<Ed25519>;
+
 /// A key, split. Dropping it wipes the shares.
-pub struct Dealt {
+pub struct DealtIn<C: Curve> {
     /// The validator's public key.
     pub public_key: PublicKey,
     /// Every member's secret share.
-    pub shares: BTreeMap<MemberId, SigningShare>,
+    pub shares: BTreeMap<MemberId, ShareIn<C>>,
     /// Every member's public share.
-    pub verifying_shares: BTreeMap<MemberId, VerifyingShare>,
+    pub verifying_shares: BTreeMap<MemberId, PublicShareIn<C>>,
     pub(super) threshold: Threshold,
 }
 
@@ -54,32 +54,46 @@ pub fn deal_among(
     members: &BTreeSet<MemberId>,
     rng: &mut impl TryCryptoRng,
 ) -> Result<Dealt, DealError> {
+    deal_in(seed, threshold, members, rng)
+}
+
+/// As [`deal_among`], for the private key of any group, as its file has it.
+pub(crate) fn deal_in<C: Curve>(
+    private: &[u8; 32],
+    threshold: Threshold,
+    members: &BTreeSet<MemberId>,
+    rng: &mut impl TryCryptoRng,
+) -> Result<DealtIn<C>, DealError> {
     if threshold.n() == 1 {
         return Err(DealError::WholeKey);
     }
-    let public_key = ed25519_dalek::SigningKey::from_bytes(seed).verifying_key();
-    let secret = Zeroizing::new(secret_scalar(seed));
+    let (secret, public_key) =
+        C::key_pair(private).ok_or(DealError::Sharing(vsss_rs::Error::InvalidSecret))?;
 
-    let split = split(&secret, threshold.t(), members, rng)?;
+    let split = split::<C>(&secret, threshold.t(), members, rng)?;
 
-    let first = split.commitments.first();
+    let first = split.commitments.first().map(C::public_key);
     let fits = split.commitments.len() == usize::from(threshold.t())
-        && first == Some(&public_key.to_edwards());
-    let public_key = PublicKey::ed25519(public_key.to_bytes());
+        && first.as_ref() == Some(&public_key);
     if !fits {
         return Err(DealError::Commitments { public_key });
     }
-    if !all_distinct(&split.commitments) {
+    if !all_distinct::<C>(&split.commitments) {
         return Err(DealError::NotRandom);
     }
 
-    let mut dealt =
-        Dealt { public_key, shares: BTreeMap::new(), verifying_shares: BTreeMap::new(), threshold };
-    for (&member, (identifier, value)) in members.iter().zip(split.shares()) {
-        let share = SigningShare::from_scalar(*value).map_err(|_| DealError::Share(member))?;
+    let mut dealt = DealtIn {
+        public_key,
+        shares: BTreeMap::new(),
+        verifying_shares: BTreeMap::new(),
+        threshold,
+    };
+    for (&member, (at, value)) in members.iter().zip(split.shares()) {
+        let share = ShareIn::<C>::from_scalar(*value).map_err(|_| DealError::Share(member))?;
         let verifying_share = share.verifying_share();
-        let on_polynomial = *verifying_share.point() == evaluate(&split.commitments, member.get());
-        if *identifier != Scalar::from(member.get()) || !on_polynomial {
+        let on_polynomial =
+            *verifying_share.point() == evaluate::<C>(&split.commitments, member.get());
+        if *at != identifier::<C>(member) || !on_polynomial {
             return Err(DealError::Share(member));
         }
         dealt.shares.insert(member, share);
@@ -89,13 +103,13 @@ pub fn deal_among(
     Ok(dealt)
 }
 
-impl Dealt {
+impl<C: Curve> DealtIn<C> {
     /// Each of n members has a share, and the public share that belongs to it.
     pub(super) fn check_members(&self) -> Result<(), DealError> {
         let n = usize::from(self.threshold.n());
         let are_all = self.shares.len() == n && self.verifying_shares.len() == n;
         for (&member, public) in &self.verifying_shares {
-            let own = self.shares.get(&member).map(SigningShare::verifying_share);
+            let own = self.shares.get(&member).map(ShareIn::verifying_share);
             if !are_all || own.as_ref() != Some(public) {
                 return Err(DealError::Share(member));
             }
@@ -104,26 +118,16 @@ impl Dealt {
     }
 }
 
-/// The scalar of a seed: SHA-512, first half, clamped, modulo the group order (RFC 8032 §5.1.5).
-fn secret_scalar(seed: &[u8; 32]) -> Scalar {
-    let mut hash = Zeroizing::new([0; 64]);
-    Sha512::new().chain_update(seed).finalize_into((&mut *hash).into());
-    let mut clamped = Zeroizing::new([0; 32]);
-    clamped.copy_from_slice(hash.split_at(32).0);
-    *clamped = clamp_integer(*clamped);
-    Scalar::from_bytes_mod_order(*clamped)
-}
-
 /// Whether the committed coefficients differ from each other and from zero. A generator that returns
 /// zeros would deal the key itself to everyone, and every check of the shares would pass.
-pub(super) fn all_distinct(commitments: &[EdwardsPoint]) -> bool {
-    let with_zero = commitments.iter().copied().chain([EdwardsPoint::identity()]);
-    let distinct: BTreeSet<_> = with_zero.map(|point| point.compress().to_bytes()).collect();
+pub(super) fn all_distinct<C: Curve>(commitments: &[C::Point]) -> bool {
+    let with_zero = commitments.iter().copied().chain([C::Point::identity()]);
+    let distinct: BTreeSet<_> = with_zero.map(|point| C::encode(&point)).collect();
     distinct.len() > commitments.len()
 }
 
 /// The committed polynomial at `x`, in the exponent, by Horner's rule.
-pub(super) fn evaluate(commitments: &[EdwardsPoint], x: u16) -> EdwardsPoint {
-    let x = Scalar::from(x);
-    commitments.iter().rev().fold(EdwardsPoint::identity(), |sum, point| sum * x + point)
+pub(super) fn evaluate<C: Curve>(commitments: &[C::Point], x: u16) -> C::Point {
+    let x = C::Scalar::from(x.into());
+    commitments.iter().rev().fold(C::Point::identity(), |sum, point| sum * x + point)
 }

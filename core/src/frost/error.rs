@@ -19,7 +19,7 @@ pub enum FrostError {
     #[error("the signing share is zero; is this the right file?")]
     ShareIsZero,
     /// The public key is not one that Ed25519 signatures can be made for.
-    #[error("only Ed25519 keys can be split into shares; this one is {0}")]
+    #[error("this is no key of the kind that the shares are of, but {0}")]
     NotEd25519(Algorithm),
     /// A point that must not be calculated with (RFC 9591 §3.1, `DeserializeElement`).
     #[error("the {kind} {fault}")]

@@ -5,9 +5,10 @@ use std::fmt;
 use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::Scalar;
 use curve25519_dalek::traits::IsIdentity as _;
+use group::ff::{Field as _, PrimeField as _};
 use zeroize::Zeroizing;
 
-use super::{FrostError, PointFault, PointKind};
+use super::{Curve, Ed25519, FrostError, PointFault, PointKind};
 use crate::types::{Algorithm, PublicKey};
 
 /// A member's secret share of a key. Wiped when dropped; it is neither `Clone` nor `Debug`.
@@ -20,35 +21,41 @@ use crate::types::{Algorithm, PublicKey};
 /// # let share = cosigner_core::frost::SigningShare::from_bytes(&[1; 32]).unwrap();
 /// println!("{:?}", share);
 /// ```
-pub struct SigningShare(Box<Zeroizing<Scalar>>);
+pub struct ShareIn<C: Curve>(Box<Zeroizing<C::Scalar>>);
+
+/// A share of an Ed25519 key.
+pub type SigningShare = ShareIn<Ed25519>;
 
 /// A member's public share: the group's base point times its signing share.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub struct VerifyingShare {
-    point: EdwardsPoint,
-    bytes: [u8; 32],
+pub struct PublicShareIn<C: Curve> {
+    point: C::Point,
+    bytes: C::Bytes,
 }
+
+/// A public share of an Ed25519 key.
+pub type VerifyingShare = PublicShareIn<Ed25519>;
 
 /// The validator's public key, its point decoded and checked.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct VerifyingKey {
-    point: EdwardsPoint,
+    pub(super) point: EdwardsPoint,
     library: ed25519_dalek::VerifyingKey,
 }
 
-impl SigningShare {
+impl<C: Curve> ShareIn<C> {
     /// Takes a share: 32 bytes, little-endian.
     ///
     /// # Errors
     /// [`FrostError::ShareNotCanonical`] at or above the group order, [`FrostError::ShareIsZero`].
     pub fn from_bytes(bytes: &[u8; 32]) -> Result<Self, FrostError> {
-        let scalar = Option::from(Scalar::from_canonical_bytes(*bytes));
+        let scalar = Option::from(C::Scalar::from_repr(*bytes));
         Self::from_scalar(scalar.ok_or(FrostError::ShareNotCanonical)?)
     }
 
-    pub(super) fn from_scalar(scalar: Scalar) -> Result<Self, FrostError> {
+    pub(super) fn from_scalar(scalar: C::Scalar) -> Result<Self, FrostError> {
         let boxed = Box::new(Zeroizing::new(scalar));
-        if **boxed == Scalar::ZERO {
+        if **boxed == C::Scalar::ZERO {
             return Err(FrostError::ShareIsZero);
         }
         Ok(Self(boxed))
@@ -56,36 +63,45 @@ impl SigningShare {
 
     /// The share's 32 bytes, wiped when dropped.
     pub fn to_bytes(&self) -> Zeroizing<[u8; 32]> {
-        Zeroizing::new(self.0.to_bytes())
+        Zeroizing::new(self.0.to_repr())
     }
 
     /// The public share that belongs to it.
-    pub fn verifying_share(&self) -> VerifyingShare {
-        let point = EdwardsPoint::mul_base(self.scalar());
-        VerifyingShare { point, bytes: point.compress().to_bytes() }
+    pub fn verifying_share(&self) -> PublicShareIn<C> {
+        let point = C::mul_base(self.scalar());
+        PublicShareIn { point, bytes: C::encode(&point) }
     }
 
-    pub(super) fn scalar(&self) -> &Scalar {
+    pub(super) fn scalar(&self) -> &C::Scalar {
         &self.0
     }
 }
 
-impl VerifyingShare {
+impl<C: Curve> PublicShareIn<C> {
     /// Takes a compressed point of prime order.
     ///
     /// # Errors
     /// [`FrostError::Point`].
-    pub fn from_bytes(bytes: &[u8; 32]) -> Result<Self, FrostError> {
-        let point = decode(bytes, PointKind::VerifyingShare)?;
+    pub fn from_bytes(bytes: &C::Bytes) -> Result<Self, FrostError> {
+        let point = C::decode(bytes, PointKind::VerifyingShare)?;
         Ok(Self { point, bytes: *bytes })
     }
 
+    /// The same for bytes of any length.
+    ///
+    /// # Errors
+    /// [`FrostError::Point`].
+    pub fn from_slice(bytes: &[u8]) -> Result<Self, FrostError> {
+        let (kind, fault) = (PointKind::VerifyingShare, PointFault::NotOnCurve);
+        Self::from_bytes(&bytes.try_into().map_err(|_| FrostError::Point { kind, fault })?)
+    }
+
     /// The compressed point.
-    pub const fn to_bytes(&self) -> [u8; 32] {
+    pub const fn to_bytes(&self) -> C::Bytes {
         self.bytes
     }
 
-    pub(super) const fn point(&self) -> &EdwardsPoint {
+    pub(super) const fn point(&self) -> &C::Point {
         &self.point
     }
 }
@@ -155,7 +171,7 @@ pub(super) fn decode(bytes: &[u8; 32], kind: PointKind) -> Result<EdwardsPoint, 
     Ok(point)
 }
 
-impl fmt::Debug for VerifyingShare {
+impl<C: Curve> fmt::Debug for PublicShareIn<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "VerifyingShare({})", hex::encode(self.bytes))
     }

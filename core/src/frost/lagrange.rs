@@ -4,11 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use curve25519_dalek::edwards::EdwardsPoint;
 use curve25519_dalek::scalar::Scalar;
+use group::ff::{Field as _, PrimeField as _};
 use zeroize::Zeroizing;
 
-use super::{SigningShare, VerifyingKey, VerifyingShare};
+use super::curve::identifier;
+use super::{Curve, PublicShareIn, ShareIn, VerifyingKey, VerifyingShare};
 use crate::types::{MemberId, PublicKey};
 
 /// The inverses of 1 to 14. Two ids differ by no more, so signing never waits for an inversion,
@@ -42,6 +43,19 @@ fn inverse(difference: u16) -> Scalar {
     known.copied().unwrap_or_else(|| Scalar::from(difference).invert())
 }
 
+/// The same in any group, where nothing waits for it.
+pub(crate) fn weight<'a, C: Curve>(
+    member: MemberId,
+    signers: impl Iterator<Item = &'a MemberId>,
+) -> C::Scalar {
+    let (own, one) = (identifier::<C>(member), C::Scalar::ONE);
+    let others = signers.filter(|other| **other != member).map(|other| identifier::<C>(*other));
+    let (above, below) =
+        others.fold((one, one), |(above, below), other| (above * other, below * (other - own)));
+    // No two members have one number.
+    above * below.invert().unwrap_or(C::Scalar::ZERO)
+}
+
 /// How many of these shares sign together: t if all of them lie on one polynomial of degree t − 1, which
 /// is the key at zero. `None` if they are not all shares of this key.
 #[must_use]
@@ -49,12 +63,19 @@ pub fn threshold_of(
     key: &VerifyingKey,
     shares: &BTreeMap<MemberId, VerifyingShare>,
 ) -> Option<u16> {
+    threshold_in(&key.point, shares)
+}
+
+pub(crate) fn threshold_in<C: Curve>(
+    key: &C::Point,
+    shares: &BTreeMap<MemberId, PublicShareIn<C>>,
+) -> Option<u16> {
     let members: Vec<MemberId> = shares.keys().copied().collect();
     let gives_key = |signers: &[MemberId]| {
         let weighted = signers.iter().filter_map(|member| {
-            Some(shares.get(member)?.point() * coefficient(*member, signers.iter()))
+            Some(*shares.get(member)?.point() * weight::<C>(*member, signers.iter()))
         });
-        weighted.sum::<EdwardsPoint>().compress().as_bytes() == key.as_bytes()
+        weighted.sum::<C::Point>() == *key
     };
     // The first t give the key, and no fewer: so their polynomial has exactly the degree t − 1.
     let t = (1..=members.len()).find(|&t| members.get(..t).is_some_and(gives_key))?;
@@ -68,15 +89,14 @@ pub fn threshold_of(
 /// Puts the scalar of a key together, 32 bytes, little-endian. `None` if these shares are too few,
 /// or not all of this key.
 #[must_use]
-pub fn combine(
-    shares: &BTreeMap<MemberId, SigningShare>,
+pub fn combine<C: Curve>(
+    shares: &BTreeMap<MemberId, ShareIn<C>>,
     key: &PublicKey,
 ) -> Option<Zeroizing<[u8; 32]>> {
     let weighted =
-        shares.iter().map(|(member, share)| share.scalar() * coefficient(*member, shares.keys()));
-    let scalar = Zeroizing::new(weighted.sum::<Scalar>());
-    let public = EdwardsPoint::mul_base(&scalar).compress();
-    (public.as_bytes() == key.as_bytes()).then(|| Zeroizing::new(scalar.to_bytes()))
+        shares.iter().map(|(member, share)| *share.scalar() * weight::<C>(*member, shares.keys()));
+    let scalar = Zeroizing::new(weighted.sum::<C::Scalar>());
+    (C::public_key(&C::mul_base(&scalar)) == *key).then(|| Zeroizing::new(scalar.to_repr()))
 }
 
 #[cfg(test)]

@@ -6,10 +6,9 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::marker::PhantomData;
 
-use curve25519_dalek::constants::ED25519_BASEPOINT_POINT;
-use curve25519_dalek::edwards::{EdwardsPoint, SubgroupPoint};
-use curve25519_dalek::scalar::Scalar;
+use group::Group as _;
 use rand_core::{TryCryptoRng, TryRng};
 use vsss_rs::{
     Error, Feldman, FeldmanVerifierSet, IdentifierPrimeField, Polynomial, PrimeFieldShare, Shamir,
@@ -17,38 +16,39 @@ use vsss_rs::{
 };
 use zeroize::Zeroize as _;
 
+use super::curve::{Curve, identifier};
 use super::error::DealError;
 use crate::types::MemberId;
 
-type Share = PrimeFieldShare<Scalar>;
-type Verifier = ValueGroup<SubgroupPoint>;
+type Share<C> = PrimeFieldShare<<C as Curve>::Scalar>;
+type Verifier<C> = ValueGroup<<C as Curve>::PrimePoint>;
 
 /// A secret, split.
-pub(super) struct Split {
-    shares: Wiped,
+pub(super) struct Split<C: Curve> {
+    shares: Wiped<C>,
     /// The polynomial's coefficients times the base point, that of the secret first.
-    pub(super) commitments: Vec<EdwardsPoint>,
+    pub(super) commitments: Vec<C::Point>,
 }
 
-impl Split {
+impl<C: Curve> Split<C> {
     /// Identifier and value of each share.
-    pub(super) fn shares(&self) -> impl Iterator<Item = (&Scalar, &Scalar)> {
+    pub(super) fn shares(&self) -> impl Iterator<Item = (&C::Scalar, &C::Scalar)> {
         self.shares.0.iter().map(|share| (&share.identifier.0, &share.value.0))
     }
 }
 
 /// Splits `secret` among these members, and has the library check its own shares against its own commitments.
-pub(super) fn split(
-    secret: &Scalar,
+pub(super) fn split<C: Curve>(
+    secret: &C::Scalar,
     t: u16,
     members: &BTreeSet<MemberId>,
     rng: &mut impl TryCryptoRng,
-) -> Result<Split, DealError> {
+) -> Result<Split<C>, DealError> {
     let mut rng = Latch { rng, failed: None };
     let mut intercept = IdentifierPrimeField(*secret);
-    let ids = members.iter().map(|member| IdentifierPrimeField(Scalar::from(member.get())));
-    // The default generator is Ed25519's base point, and the set that comes back says so.
-    let split = Dealer::split_secret_with_participant_ids_iter_and_verifiers(
+    let ids = members.iter().map(|member| IdentifierPrimeField(identifier::<C>(*member)));
+    // The default generator is the group's base point, and the set that comes back says so.
+    let split = Dealer::<C>::split_secret_with_participant_ids_iter_and_verifiers(
         t.into(),
         members.len(),
         &intercept,
@@ -65,12 +65,12 @@ pub(super) fn split(
     Ok(Split { shares, commitments })
 }
 
-fn commitments(
-    shares: &Wiped,
-    verifiers: &impl FeldmanVerifierSet<Share, Verifier>,
-) -> Result<Vec<EdwardsPoint>, Error> {
-    if EdwardsPoint::from(verifiers.generator().0) != ED25519_BASEPOINT_POINT {
-        return Err(Error::InvalidGenerator("not the base point of Ed25519"));
+fn commitments<C: Curve>(
+    shares: &Wiped<C>,
+    verifiers: &impl FeldmanVerifierSet<Share<C>, Verifier<C>>,
+) -> Result<Vec<C::Point>, Error> {
+    if verifiers.generator().0.into() != C::Point::generator() {
+        return Err(Error::InvalidGenerator("not the base point of the group"));
     }
     for share in &shares.0 {
         verifiers.verify_share(share)?;
@@ -79,53 +79,53 @@ fn commitments(
 }
 
 /// Feldman's scheme of `vsss-rs` over storage that wipes itself.
-struct Dealer;
+struct Dealer<C>(PhantomData<C>);
 
-impl Shamir<Share> for Dealer {
-    type InnerPolynomial = Wiped;
-    type ShareSet = Wiped;
+impl<C: Curve> Shamir<Share<C>> for Dealer<C> {
+    type InnerPolynomial = Wiped<C>;
+    type ShareSet = Wiped<C>;
 }
 
-impl Feldman<Share, Verifier> for Dealer {
-    type VerifierSet = Vec<Verifier>;
+impl<C: Curve> Feldman<Share<C>, Verifier<C>> for Dealer<C> {
+    type VerifierSet = Vec<Verifier<C>>;
 }
 
 /// The polynomial's coefficients or the shares.
-struct Wiped(Vec<Share>);
+struct Wiped<C: Curve>(Vec<Share<C>>);
 
-impl Polynomial<Share> for Wiped {
+impl<C: Curve> Polynomial<Share<C>> for Wiped<C> {
     fn create(size_hint: usize) -> Self {
-        Self(vec![Share::default(); size_hint])
+        Self(vec![Share::<C>::default(); size_hint])
     }
 
-    fn coefficients(&self) -> &[Share] {
+    fn coefficients(&self) -> &[Share<C>] {
         &self.0
     }
 
-    fn coefficients_mut(&mut self) -> &mut [Share] {
+    fn coefficients_mut(&mut self) -> &mut [Share<C>] {
         &mut self.0
     }
 }
 
-impl WriteableShareSet<Share> for Wiped {
+impl<C: Curve> WriteableShareSet<Share<C>> for Wiped<C> {
     fn create(size_hint: usize) -> Self {
-        Self(vec![Share::default(); size_hint])
+        Self(vec![Share::<C>::default(); size_hint])
     }
 }
 
-impl AsRef<[Share]> for Wiped {
-    fn as_ref(&self) -> &[Share] {
+impl<C: Curve> AsRef<[Share<C>]> for Wiped<C> {
+    fn as_ref(&self) -> &[Share<C>] {
         &self.0
     }
 }
 
-impl AsMut<[Share]> for Wiped {
-    fn as_mut(&mut self) -> &mut [Share] {
+impl<C: Curve> AsMut<[Share<C>]> for Wiped<C> {
+    fn as_mut(&mut self) -> &mut [Share<C>] {
         &mut self.0
     }
 }
 
-impl Drop for Wiped {
+impl<C: Curve> Drop for Wiped<C> {
     fn drop(&mut self) {
         for share in &mut self.0 {
             // The library keeps the polynomial's higher coefficients in the identifiers.

@@ -1,13 +1,17 @@
-//! The member's side for a whole key: it gives an approval in place of a share (I7).
+//! The member's side where all are asked at once. For a whole key it gives an approval in place of a share (I7); for a BLS key
+//! shares, which need no signing set.
 //!
 //! The critical section is the same as for shares: check, rule, write, and only then the answer
 //! (I3). An approval states that the rule of this member has agreed to these bytes. `approvals` defines
 //! what a complete set of approvals permits.
 
+use std::sync::Arc;
+
 use super::pending_response::{Caller, Payload, PendingResponse, ReadyResponse};
 use super::preconditions::{self, LocalMember};
-use super::{ChainState, Participant};
+use super::{ChainState, MOST_COMPUTING, Participant, Work};
 use crate::approvals::content_hash;
+use crate::key::ChainKey;
 use crate::privval::{Extension, sign_bytes};
 use crate::protocol::{Approval, ApprovalRequest, Failure};
 use crate::state_current::StateCurrent;
@@ -20,6 +24,8 @@ pub struct Approving {
     pub write: Option<Record>,
     /// The answer, unless it must wait for that write.
     pub ready: Option<ReadyResponse>,
+    /// The shares to compute meanwhile, of a BLS key.
+    pub work: Option<Work>,
 }
 
 impl Participant {
@@ -35,12 +41,12 @@ impl Participant {
         let session = request.session;
         let fail = |failure| {
             let ready = ReadyResponse::failure(caller, session, Vec::new(), failure);
-            Approving { write: None, ready: Some(ready) }
+            Approving { write: None, ready: Some(ready), work: None }
         };
         // Check key, members and incarnations (I8) before the rule.
         let extension = self.extension_of(caller, request.extension.as_ref());
-        let state_current = match self.check_approval(caller, from, &request) {
-            Ok(state_current) => state_current,
+        let (state_current, key) = match self.check_approval(caller, from, &request) {
+            Ok(checked) => checked,
             Err(why) => return fail(why),
         };
         let extension = match extension {
@@ -51,30 +57,38 @@ impl Participant {
             return fail(Failure::UnknownKey);
         };
         // Each member checks its own settings, whatever the coordinator allows.
-        if state.key.non_rp_allowed(extension.as_ref()).is_err() {
+        let Ok(non_rp) = state.key.non_rp_allowed(extension.as_ref()) else {
             return fail(Failure::RefusedExtension);
-        }
+        };
         // I1, I2: apply the rule. A denial needs no write.
         let write = match state.rule(&request.fields, extension.as_ref(), now) {
             Ok(write) => write,
             Err(denial) => {
                 let ready = ReadyResponse::denial(caller, session, Vec::new(), denial);
-                return Approving { write: None, ready: Some(ready) };
+                return Approving { write: None, ready: Some(ready), work: None };
             }
         };
+        if key.is_split_bls() {
+            let computing = self.computing.entry((caller, request.chain)).or_default();
+            *computing = computing.saturating_add(1);
+            let (fields, spent) = (request.fields, Vec::new());
+            let work =
+                Work { state_current, caller, session, key, fields, extension, non_rp, spent };
+            return Approving { write, ready: None, work: Some(work) };
+        }
         // I3: the approval stays pending until the write covers it.
         let content = content_of(state, &request, extension.as_ref());
         let approval = Approval { coordinator: from, content, incarnation: self.incarnation };
         let fields = request.fields;
         let pending = PendingResponse {
             _state_current: state_current,
-            key: state.key.clone(),
+            key,
             caller,
             session,
             fields,
             payload: Payload::Approval(approval),
         };
-        Approving { write, ready: state.add_pending_response(pending) }
+        Approving { write, ready: state.add_pending_response(pending), work: None }
     }
 
     /// Checks everything about a request for an approval except the rule.
@@ -83,19 +97,25 @@ impl Participant {
         caller: Caller,
         from: MemberId,
         request: &ApprovalRequest,
-    ) -> Result<StateCurrent, Failure> {
+    ) -> Result<(StateCurrent, Arc<ChainKey>), Failure> {
         let state = self.chains.get(&request.chain).ok_or(Failure::UnknownKey)?;
         let local = LocalMember::of(self);
         let (state_current, key) = preconditions::key(state, &local, request.key, request.setup)?;
         let extension_fits = request.extension.is_none() || request.fields.may_carry_extension();
         let both_asked = request.asked.contains_key(&self.me) && request.asked.contains_key(&from);
-        if !key.is_whole() || !extension_fits || !both_asked {
+        // Whoever adds shares up need not give one.
+        let is_asked = both_asked || (key.is_split_bls() && request.asked.contains_key(&self.me));
+        if key.has_nonces() || !extension_fits || !is_asked {
             return Err(Failure::Malformed);
         }
         for (&member, &incarnation) in &request.asked {
             preconditions::check_signer(key, &local, member, incarnation)?;
         }
-        if state.is_busy(caller) { Err(Failure::Busy) } else { Ok(state_current) }
+        let computing = self.computing.get(&(caller, request.chain.clone()));
+        if state.is_busy(caller) || computing >= Some(&MOST_COMPUTING) {
+            return Err(Failure::Busy);
+        }
+        Ok((state_current, Arc::clone(key)))
     }
 }
 

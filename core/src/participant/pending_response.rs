@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tracing::debug;
 
 use crate::approvals::OwnApproval;
+use crate::bls::SignatureShare;
 use crate::frost::SigningPackage;
 use crate::key::ChainKey;
 use crate::privval::{Fields, sign_bytes};
@@ -39,6 +40,7 @@ pub struct PendingResponse {
 pub(super) enum Payload {
     /// Shares, each with the package from which it was computed.
     Shares(Vec<(SetShare, SigningPackage)>),
+    BlsShares(Vec<SignatureShare>),
     /// An approval of a whole key's use.
     Approval(Approval),
 }
@@ -96,6 +98,7 @@ impl PendingResponse {
                 evidence.approval = Some(OwnApproval { session, approval, needed });
                 AnswerBody::Approval(approval)
             }
+            Payload::BlsShares(shares) => AnswerBody::BlsShares(shares),
             Payload::Shares(made) => {
                 let shares;
                 (shares, evidence.packages) =
@@ -115,7 +118,7 @@ impl PendingResponse {
 
     fn sets(&self) -> Vec<u32> {
         match &self.payload {
-            Payload::Approval(_) => Vec::new(),
+            Payload::Approval(_) | Payload::BlsShares(_) => Vec::new(),
             Payload::Shares(made) => made.iter().map(|(share, _)| share.set).collect(),
         }
     }
@@ -141,6 +144,7 @@ impl PendingResponse {
         };
         match &self.payload {
             Payload::Approval(_) => note(0, "gave a grant"),
+            Payload::BlsShares(_) => note(0, "gave a share"),
             Payload::Shares(made) => {
                 let of_the_vote = made.iter().filter(|(share, _)| share.part == Part::Vote);
                 of_the_vote.for_each(|(share, _)| note(share.set, "gave a share"));

@@ -86,7 +86,7 @@ pub(super) fn sets(
     local: &LocalMember<'_>,
     sets: &[SigningSet],
 ) -> Result<(), Failure> {
-    if sets.is_empty() || sets.len() > MOST_SETS {
+    if !key.has_nonces() || sets.is_empty() || sets.len() > MOST_SETS {
         return Err(Failure::Malformed);
     }
     for set in sets {

@@ -13,9 +13,9 @@ use super::work::Spent;
 use super::{Participant, preconditions};
 use crate::key::ChainKey;
 use crate::privval::{RawAllowed, RawMessage, RawRefused};
-use crate::protocol::{Failure, RawAnswer, RawAnswerBody, RawShareRequest, SessionId, SetShare};
+use crate::protocol::{Failure, RawAnswer, RawAnswerBody, RawShareRequest, SessionId};
 use crate::state_current::StateCurrent;
-use crate::types::ChainId;
+use crate::types::{ChainId, MemberId};
 
 /// Most requests for raw bytes that may wait to be computed. Further ones are refused as busy.
 const MOST_WAITING: usize = 8;
@@ -31,7 +31,7 @@ pub struct RawWork {
     sets: Vec<Spent>,
 }
 
-/// An answer about raw bytes. Only [`Participant::compute_raw`] can put shares into it, and it
+/// An answer about raw bytes. Only [`RawWork::compute`] can put shares into it, and it
 /// requires the receipt.
 pub struct RawReadyResponse {
     caller: Caller,
@@ -83,7 +83,9 @@ impl Participant {
         let local = preconditions::LocalMember::of(self);
         let (state_current, key) =
             preconditions::split_key(state, &local, request.key, request.setup).map_err(failure)?;
-        preconditions::sets(key, &local, &request.sets).map_err(failure)?;
+        if key.has_nonces() || !request.sets.is_empty() {
+            preconditions::sets(key, &local, &request.sets).map_err(failure)?;
+        }
         let sets = taken.ok_or_else(|| failure(Failure::UnknownNonce))?;
         if waiting >= MOST_WAITING {
             return Err(failure(Failure::Busy));
@@ -99,18 +101,30 @@ impl Participant {
             sets,
         })
     }
+}
 
-    /// Computes the shares of an admitted request.
-    pub fn compute_raw(&self, work: RawWork) -> RawReadyResponse {
-        let RawWork { caller, session, key, allowed, sets, .. } = work;
+impl RawWork {
+    /// Whether the computation is long enough to delay other requests.
+    pub fn is_long(&self) -> bool {
+        self.key.is_slow()
+    }
+
+    /// Computes the shares of member `me`.
+    pub fn compute(self, me: MemberId) -> RawReadyResponse {
+        let Self { caller, session, key, allowed, sets, .. } = self;
+        if let Some(own) = key.bls() {
+            log_shares(&key.chain, session, &allowed, &[0]);
+            let body = RawAnswerBody::BlsShare(own.sign(allowed.as_bytes()));
+            return RawReadyResponse::new(caller, session, Vec::new(), body);
+        }
         let ids: Vec<u32> = sets.iter().map(Spent::set_id).collect();
         let share = |spent: Spent| {
-            let shared = spent.share(self.me, &key, allowed.as_bytes(), &|_| None);
+            let shared = spent.share(me, &key, allowed.as_bytes(), &|_| None);
             shared.map(|(share, _)| share)
         };
         let body = match sets.into_iter().map(share).collect::<Result<Vec<_>, _>>() {
             Ok(shares) => {
-                log_shares(&key.chain, session, &allowed, &shares);
+                log_shares(&key.chain, session, &allowed, &ids);
                 RawAnswerBody::Shares(shares)
             }
             Err(_) => RawAnswerBody::Failed(Failure::Malformed),
@@ -120,20 +134,20 @@ impl Participant {
 }
 
 /// Logs one line for each share before it leaves, for audits.
-fn log_shares(chain: &ChainId, session: SessionId, allowed: &RawAllowed, shares: &[SetShare]) {
+fn log_shares(chain: &ChainId, session: SessionId, allowed: &RawAllowed, sets: &[u32]) {
     use sha2::{Digest as _, Sha256};
     if !tracing::enabled!(target: "cosigner::gave", tracing::Level::DEBUG) {
         return;
     }
     let content = hex::encode(Sha256::digest(allowed.as_bytes()));
-    for share in shares {
+    for set in sets {
         debug!(
             target: "cosigner::gave",
             %chain,
             kind = "raw",
             content,
             session = hex::encode(session.0),
-            set = share.set,
+            set,
             "gave a share",
         );
     }

@@ -23,6 +23,7 @@ pub struct Work {
     pub(super) extension: Option<Extension>,
     /// The extension's bytes without replay protection, if this member's own settings allow them.
     pub(super) non_rp: Option<RawAllowed>,
+    /// None for a BLS key.
     pub(super) spent: Vec<Spent>,
 }
 
@@ -52,7 +53,7 @@ impl Work {
 
     /// Whether the computation is long enough to delay other requests.
     pub fn is_long(&self) -> bool {
-        self.extension.as_ref().is_some_and(Extension::is_long)
+        self.key.is_slow() || self.extension.as_ref().is_some_and(Extension::is_long)
     }
 
     /// The commitments of all signers in its sets.
@@ -86,7 +87,8 @@ impl Work {
     ) -> Result<PendingResponse, FrostError> {
         let Self { state_current, caller, session, key, fields, extension, non_rp, spent } = self;
         let vote = sign_bytes(&key.chain, &fields);
-        let extension = extension.filter(|_| spent.iter().any(|it| it.set.part == Part::Extension));
+        let is_wanted = key.is_split_bls() || spent.iter().any(|it| it.set.part == Part::Extension);
+        let extension = extension.filter(|_| is_wanted);
         let extension = extension.map(|it| it.sign_bytes(&key.chain, fields.hrs()));
         let share = |spent: Spent| {
             let message = match spent.set.part {
@@ -97,7 +99,19 @@ impl Work {
             // `admit` has refused sets for a part that the request does not have.
             spent.share(me, &key, message.ok_or(FrostError::NoSigners)?, &known)
         };
-        let payload = Payload::Shares(spent.into_iter().map(share).collect::<Result<_, _>>()?);
+        let payload = match key.bls() {
+            Some(own) => {
+                let parts = [
+                    Some(vote.as_slice()),
+                    extension.as_deref(),
+                    non_rp.as_ref().map(RawAllowed::as_bytes),
+                ];
+                Payload::BlsShares(
+                    parts.into_iter().flatten().map(|message| own.sign(message)).collect(),
+                )
+            }
+            None => Payload::Shares(spent.into_iter().map(share).collect::<Result<_, _>>()?),
+        };
         Ok(PendingResponse { _state_current: state_current, key, caller, session, fields, payload })
     }
 }

@@ -41,7 +41,7 @@ pub struct ClusterKey {
     /// Generation of the shares, from 1.
     pub generation: u32,
     /// Each member's public share, compressed; empty for a whole key.
-    pub verifying_shares: BTreeMap<MemberId, [u8; 32]>,
+    pub verifying_shares: BTreeMap<MemberId, Vec<u8>>,
 }
 
 /// The whole list, the same on every member. Made once by [`Cluster::new`]; members can join and leave later.
@@ -108,7 +108,7 @@ pub enum ClusterError {
     },
     /// A threshold for a key that cannot be split.
     #[error(
-        "the key of chain {chain} is {algorithm} and has a threshold, but only Ed25519 keys can be split: \
+        "the key of chain {chain} is {algorithm} and has a threshold, but only Ed25519 and BLS12-381 keys can be split: \
          as a whole key it has none, and `cosigner init` makes a cluster around it"
     )]
     Unsplittable {
@@ -352,7 +352,7 @@ fn check_shares(
     let algorithm = key.public_key.algorithm();
     let dealt = key.threshold.map_or(0, |threshold| usize::from(threshold.n()));
     let expected: BTreeSet<MemberId> = match key.threshold {
-        Some(_) if algorithm != Algorithm::Ed25519 => {
+        Some(_) if algorithm.public_share_bytes().is_none() => {
             return Err(ClusterError::Unsplittable { chain: key.chain.clone(), algorithm });
         }
         Some(threshold) if dealt != members.len() && !(has_changed && dealt < members.len()) => {
@@ -370,6 +370,12 @@ fn check_shares(
         Some(_) => members.keys().copied().collect(),
         None => BTreeSet::new(),
     };
+    let mut shares = key.verifying_shares.iter();
+    if let Some((&member, _)) =
+        shares.find(|(_, share)| Some(share.len()) != algorithm.public_share_bytes())
+    {
+        return Err(ClusterError::VerifyingShares { chain: key.chain.clone(), member });
+    }
     let found: BTreeSet<MemberId> = key.verifying_shares.keys().copied().collect();
     match expected.symmetric_difference(&found).next() {
         Some(&member) => Err(ClusterError::VerifyingShares { chain: key.chain.clone(), member }),
@@ -434,7 +440,7 @@ mod tests {
             public_key: PublicKey::ed25519([9; 32]),
             threshold: Some(Threshold::new(t, n).unwrap()),
             generation: 1,
-            verifying_shares: (1..=u64::from(n)).map(|number| (id(number), [1; 32])).collect(),
+            verifying_shares: (1..=u64::from(n)).map(|number| (id(number), vec![1; 32])).collect(),
         }
     }
 
@@ -511,7 +517,7 @@ mod tests {
         assert_eq!((two.signers().len(), two.members_hash()), (2, base.members_hash()));
         let mut stranger = key("a", 2, 3);
         stranger.verifying_shares.remove(&id(3));
-        stranger.verifying_shares.insert(id(9), [1; 32]);
+        stranger.verifying_shares.insert(id(9), vec![1; 32]);
         assert!(matches!(all.with_key(stranger), Err(ClusterError::VerifyingShares { .. })));
     }
 
@@ -535,6 +541,11 @@ mod tests {
             let split = of(algorithm, true);
             if algorithm == Algorithm::Ed25519 {
                 split.unwrap();
+            } else if algorithm == Algorithm::Bls12381 {
+                assert!(
+                    matches!(split, Err(ClusterError::VerifyingShares { .. })),
+                    "its shares are longer"
+                );
             } else {
                 let chain = ChainId::new("a").unwrap();
                 assert_eq!(split, Err(ClusterError::Unsplittable { chain, algorithm }));
@@ -561,7 +572,7 @@ mod tests {
         let rethreshold = Cluster::new(1, three(), vec![key("a", 3, 3)]).unwrap();
         assert_ne!(base.key_hash(&chain), rethreshold.key_hash(&chain));
         let mut other = key("a", 2, 3);
-        other.verifying_shares.insert(id(2), [2; 32]);
+        other.verifying_shares.insert(id(2), vec![2; 32]);
         let other = Cluster::new(1, three(), vec![other]).unwrap();
         assert_ne!(base.key_hash(&chain), other.key_hash(&chain));
         assert_eq!(base.key_hash(&ChainId::new("b").unwrap()), None);
@@ -572,7 +583,7 @@ mod tests {
         };
         let mut renewed = key("b", 2, 3);
         renewed.generation += 1;
-        renewed.verifying_shares.insert(id(2), [2; 32]);
+        renewed.verifying_shares.insert(id(2), vec![2; 32]);
         assert_eq!(beside(key("b", 2, 3)), beside(renewed));
         assert_ne!(beside(key("b", 2, 3)), base.hash_beside(&chain));
     }

@@ -112,6 +112,15 @@ impl Algorithm {
         }
     }
 
+    /// Length of a public share, in bytes; `None` if such keys cannot be split.
+    pub const fn public_share_bytes(self) -> Option<usize> {
+        match self {
+            Self::Ed25519 => Some(32),
+            Self::Bls12381 => Some(48),
+            Self::Secp256k1 | Self::Secp256k1Eth | Self::MlDsa65 => None,
+        }
+    }
+
     /// Length of a signature, in bytes.
     pub const fn signature_bytes(self) -> usize {
         match self {
@@ -178,6 +187,11 @@ impl PublicKey {
     #[must_use]
     pub fn bls12381(bytes: [u8; 96]) -> Self {
         Self { algorithm: Algorithm::Bls12381, bytes: bytes.to_vec() }
+    }
+
+    /// A key of one of the two kinds that can be split, which differ in length.
+    pub fn splittable(bytes: &[u8]) -> Option<Self> {
+        bytes.try_into().map(Self::ed25519).or_else(|_| bytes.try_into().map(Self::bls12381)).ok()
     }
 
     /// The key's algorithm.

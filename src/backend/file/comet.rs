@@ -290,7 +290,7 @@ mod tests {
 
     #[test]
     fn refuses_keys_of_other_kinds_by_their_name() {
-        for found in ["cometbft/PrivKeyBls12_381", "PrivKeyEd25519", "tendermint/PubKeyEd25519"] {
+        for found in ["tendermint/PrivKeySr25519", "PrivKeyEd25519", "tendermint/PubKeyEd25519"] {
             let text = file().replace("tendermint/PrivKeyEd25519", found);
             let refused = refusal(&text);
             assert!(refused.contains(&format!("its priv_key is of type {found:?};")), "{refused}");
@@ -305,7 +305,7 @@ mod tests {
         for algorithm in Algorithm::ALL {
             let (text, public_key) = comet_key_file(algorithm, 7);
             let found = KeyFile::parse(text.as_bytes());
-            if algorithm == Algorithm::Ed25519 {
+            if algorithm.public_share_bytes().is_some() {
                 assert_eq!(found.unwrap().public_key, public_key);
                 continue;
             }

@@ -10,8 +10,8 @@ use super::lists::{check_unused, takes_over};
 use crate::cli::state::TAKEN_BACK;
 use crate::cli::{Failure, note};
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
-use crate::frost::SigningShare;
 use crate::home::{Home, LoadError, TakenState, lowest_of_first_share, open_keys, take_state};
+use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
 use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
 use crate::watermark::{Fault, FileError, Record, Stored, WatermarkFile, peek};
@@ -36,7 +36,7 @@ pub(in crate::cli) struct Addition<'a> {
     /// What `cosigner.toml` is to say, as tables.
     pub(in crate::cli) settings: &'a str,
     /// This member's share; `None` if the key is whole, or if the home has the share already.
-    pub(in crate::cli) share: Option<SigningShare>,
+    pub(in crate::cli) share: Option<KeyShare>,
     /// Where the watermark begins; one that is there already only rises to it.
     pub(in crate::cli) floor: Floor,
 }
@@ -58,7 +58,7 @@ pub(in crate::cli) struct Change<'h> {
     chain: ChainId,
     key: KeyId,
     watermark: Option<(Watermark, Record)>,
-    share: Option<(SigningShare, Cluster)>,
+    share: Option<(KeyShare, Cluster)>,
     list: Option<String>,
     settings: Option<Zeroizing<String>>,
 }

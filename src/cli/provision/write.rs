@@ -8,10 +8,10 @@ use super::out::{Out, make_directory, random, write_file};
 use super::{Cosigner, NewKey, home_of};
 use crate::cli::Failure;
 use crate::config::{NewChain, NewHome, NewNode, render_cluster};
-use crate::frost::SigningShare;
 use crate::home::{
     Home, NoiseIdentityError, put_incarnation, put_lost, put_owner, read_noise_identity,
 };
+use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
 use crate::privval::noise::{self, PeerId};
 use crate::protocol::Identity;
@@ -36,7 +36,7 @@ impl NewCluster<'_> {
     pub(in crate::cli) fn write(
         &self,
         listed: ClusterKey,
-        shares: &BTreeMap<MemberId, SigningShare>,
+        shares: &BTreeMap<MemberId, KeyShare>,
     ) -> Result<(Cluster, PeerId), Failure> {
         let first = FirstKey { key: &self.key, listed, shares };
         write_members(self.out, &self.cosigners, Some(&first))
@@ -47,7 +47,7 @@ impl NewCluster<'_> {
 pub(in crate::cli) struct FirstKey<'a> {
     key: &'a NewKey<'a>,
     listed: ClusterKey,
-    shares: &'a BTreeMap<MemberId, SigningShare>,
+    shares: &'a BTreeMap<MemberId, KeyShare>,
 }
 
 /// Makes all members of a cluster and writes a home for each. Without a key they sign nothing yet.

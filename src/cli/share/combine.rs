@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::path::{Path, PathBuf};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD as BASE64;
 use zeroize::Zeroizing;
 
 use super::write;
@@ -12,17 +14,17 @@ use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::cli::state::confirm;
 use crate::config::KeysSecret;
-use crate::frost;
 use crate::fs::shell;
 use crate::home::read_keys_secret;
+use crate::key_share;
 use crate::keystore::{Keystore, KeystoreError, StoredKeys};
-use crate::types::{ChainId, MemberId};
+use crate::types::{Algorithm, ChainId, MemberId, PublicKey};
 
 /// Put a split key together again, on an offline machine
 ///
 /// Takes keys/ of as many members as sign together, and writes the whole key to a file that
-/// `cosigner init --backend file` and tmkms read. It cannot be turned into a priv_validator_key.json:
-/// that needs the seed, which shares do not have. Asks for the chain id on standard input first.
+/// `cosigner init --backend file` reads. Of a BLS12-381 key that is a priv_validator_key.json. That of an Ed25519 key, which tmkms
+/// reads too, cannot be turned into one: that needs the seed, which shares do not have. Asks for the chain id on standard input first.
 ///
 /// Whoever has the file is the validator. Stop all cosigners for good before anything signs with it,
 /// and take over the highest height, round and step of `cosigner state export`.
@@ -80,7 +82,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
             shares.len()
         )));
     }
-    let scalar = frost::combine(&shares, &public_key).ok_or_else(|| {
+    let scalar = key_share::combine(&shares, &public_key).ok_or_else(|| {
         Failure::refused("the shares do not add up to the key: one of the directories is damaged")
     })?;
 
@@ -92,6 +94,14 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
         ),
         chain.as_str(),
     )?;
+    if public_key.algorithm() == Algorithm::Bls12381 {
+        write(&args.out, bls_key_file(&scalar, &public_key).as_bytes())?;
+        return crate::cli::print(&format!(
+            "The key of chain {chain} is in {}, as CometBFT's priv_validator_key.json.\n\
+             Whatever signs with it begins with the highest state of `cosigner state export`.\n",
+            args.out.display()
+        ));
+    }
     let mut prefix = Zeroizing::new([0; 32]);
     getrandom::fill(&mut *prefix)
         .map_err(|why| Failure::failed(format!("no randomness from the system: {why}")))?;
@@ -112,6 +122,14 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
          {tmkms}\n",
         public_key.base64()
     ))
+}
+
+fn bls_key_file(private: &[u8; 32], key: &PublicKey) -> Zeroizing<String> {
+    let (address, public) = (hex::encode_upper(key.address()), key.comet_json(false));
+    let head = format!(
+        r#"{{"address":"{address}","pub_key":{public},"priv_key":{{"type":"cometbft/PrivKeyBls12_381","value":""#
+    );
+    Zeroizing::new([head.as_str(), &Zeroizing::new(BASE64.encode(private)), "\"}}\n"].concat())
 }
 
 /// Opens the keys of one member. Each may have its own secret: that which fits is used.

@@ -16,12 +16,12 @@ use crate::cli::reshare::show;
 use crate::cli::state::{now, read_state_file, signed_elsewhere};
 use crate::config::Bech32Prefix;
 use crate::custody::Past;
-use crate::frost::SigningShare;
 use crate::fs::read_text;
 use crate::home::Home;
+use crate::key_share::KeyShare;
 use crate::keystore::HeldShare;
 use crate::node::Shard;
-use crate::types::{ChainId, ClusterKey, MemberId, PublicKey};
+use crate::types::{Algorithm, ChainId, ClusterKey, MemberId, PublicKey};
 use crate::watermark::{Dialect, Mark, Record, highest};
 
 /// A program whose shards are shares.
@@ -96,7 +96,7 @@ impl Import<'_> {
     }
 }
 
-fn read(path: &Path) -> Result<(MemberId, PublicKey, SigningShare), Failure> {
+fn read(path: &Path) -> Result<(MemberId, PublicKey, KeyShare), Failure> {
     let text = read_text(path).map_err(Failure::could_not("read", path))?;
     // What the parser says could quote the secret.
     let not_one = || {
@@ -113,13 +113,20 @@ fn read(path: &Path) -> Result<(MemberId, PublicKey, SigningShare), Failure> {
     let share = BASE64.decode(file.private_shard).map(Zeroizing::new).map_err(|_| not_one())?;
     let share = share.as_slice().try_into().map_err(|_| not_one())?;
     let refused = |why: String| Failure::usage(format!("{}: {why}", path.display()));
-    let share = SigningShare::from_bytes(share).map_err(|why| refused(why.to_string()))?;
+    let share =
+        KeyShare::from_bytes(Algorithm::Ed25519, share).map_err(|why| refused(why.to_string()))?;
     let member = MemberId::new(file.id).map_err(|why| refused(why.to_string()))?;
     Ok((member, PublicKey::ed25519(bytes), share))
 }
 
-/// Refuses holders that Horcrux could not number.
+/// Refuses a key that Horcrux could not use, and holders that it could not number.
 pub(super) fn check_numbers(listed: &ClusterKey) -> Result<(), Failure> {
+    let algorithm = listed.public_key.algorithm();
+    if algorithm != Algorithm::Ed25519 {
+        return Err(Failure::refused(format!(
+            "a shard of Horcrux is one of an ed25519 key, and this one is {algorithm}. Nothing was written"
+        )));
+    }
     let holders: Vec<u16> = listed.verifying_shares.keys().map(|member| member.get()).collect();
     if (1..).zip(&holders).all(|(number, holder)| number == *holder) {
         return Ok(());

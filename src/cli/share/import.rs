@@ -14,8 +14,8 @@ use crate::cli::reshare::show;
 use crate::cli::state::{height, now, words};
 use crate::config::parse_cluster;
 use crate::custody::Past;
-use crate::frost::SigningShare;
 use crate::home::{Home, KnownMembers};
+use crate::key_share::KeyShare;
 use crate::keystore::{LONGEST_SHARE_FILE, ShareContent, ShareHead, open_share, read_head};
 use crate::node::Shard;
 use crate::types::{ChainId, Cluster, ClusterKey, Height, KeyId, MemberId};
@@ -87,7 +87,7 @@ struct Opened {
     content: ShareContent,
     list: Cluster,
     key: ClusterKey,
-    share: SigningShare,
+    share: KeyShare,
     /// `None` in a file of `share export`.
     first: Option<Record>,
 }
@@ -118,7 +118,7 @@ fn open(
     }
     let key = list.keys().get(&head.chain).cloned();
     let key = key.ok_or_else(|| contradicts("its member list lacks its chain"))?;
-    let share = SigningShare::from_bytes(&content.share)
+    let share = KeyShare::from_bytes(key.public_key.algorithm(), &content.share)
         .map_err(|_| contradicts("its share is invalid"))?;
     let first = floor(&head, &key.public_key.id(), &content.floor)
         .ok_or_else(|| contradicts("its watermark is not that of its chain and key"))?;

@@ -127,10 +127,11 @@ fn reads_the_algorithm_of_a_whole_key_in_both_spellings() {
 }
 
 #[test]
-fn a_key_that_is_split_is_ed25519() {
+fn a_key_that_is_split_is_ed25519_or_bls() {
     let threshold = "backend = \"threshold\", algorithm =";
     for algorithm in ["secp256k1", "secp256k1eth", "ml_dsa_65", "mldsa65"] {
-        let says = ["only Ed25519 keys can be split", "whole key", "cluster around it"];
+        let says =
+            ["only Ed25519 and BLS12-381 keys can be split", "whole key", "cluster around it"];
         refused(&format!("{threshold} \"{algorithm}\""), &says);
     }
     // Said in full, and then refused for being alone.

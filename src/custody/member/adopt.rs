@@ -7,7 +7,7 @@ use super::{Member, Peers, Vault, lock, unexpected};
 use crate::custody::adopt::{split_elsewhere, whole_elsewhere};
 use crate::custody::holders::Holders;
 use crate::custody::{Adoption, Call, CallReply, CustodyError, Proposal, PublicShard, Shard};
-use crate::frost::SigningShare;
+use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 
 /// The states of another program that come after the shares were made.
@@ -143,12 +143,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
         &self,
         chain: &ChainId,
         proposed: &BTreeMap<MemberId, PublicShard>,
-    ) -> Result<SigningShare, CustodyError> {
+    ) -> Result<KeyShare, CustodyError> {
         let shards = lock(&self.shards);
         let kept = shards.get(chain);
         let kept = kept.filter(|kept| proposed.get(&self.me) == Some(&kept.public));
-        let share =
-            kept.and_then(|kept| kept.share.as_ref()).ok_or(CustodyError::OtherShard)?.to_bytes();
-        Ok(SigningShare::from_bytes(&share)?)
+        let share = kept.and_then(|kept| kept.share.as_ref()).ok_or(CustodyError::OtherShard)?;
+        Ok(KeyShare::from_bytes(share.algorithm(), &share.to_bytes())?)
     }
 }

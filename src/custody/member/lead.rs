@@ -11,7 +11,9 @@ use crate::custody::{
     Bytes, Call, CallReply, CustodyError, Generation, Holding, Proposal, SplitKey,
 };
 use crate::frost::dkg::DkgError;
-use crate::types::{ChainId, ClusterKey, MemberId, SetupHash, Threshold, members_and_verb};
+use crate::types::{
+    Algorithm, ChainId, ClusterKey, MemberId, SetupHash, Threshold, members_and_verb,
+};
 
 /// Takes a sentence for the operator after each step.
 pub(super) type Say<'s> = &'s (dyn Fn(String) + Send + Sync);
@@ -32,7 +34,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     pub async fn new_key(
         &self,
         chain: &ChainId,
-        threshold: u16,
+        (threshold, algorithm): (u16, Algorithm),
         say: Say<'_>,
     ) -> Result<ClusterKey, CustodyError> {
         let all = self.look_at_all(chain, &BTreeSet::new()).await?;
@@ -49,7 +51,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
             }
             None => {
                 let holders = Holders::new(all.local.cluster.signers(), threshold)?;
-                self.carry_out(self.proposal(chain, &holders, &all)?, say).await?
+                let is_bls = algorithm == Algorithm::Bls12381;
+                self.carry_out(Proposal { is_bls, ..self.proposal(chain, &holders, &all)? }, say)
+                    .await?
             }
         };
         self.complete(chain, generation, &BTreeSet::new(), say).await
@@ -145,6 +149,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             generation,
             list,
             dealers: None,
+            is_bls: false,
         })
     }
 
@@ -378,7 +383,7 @@ fn dealers(
         return Err(CustodyError::TooFew { needed, holders });
     }
     let share =
-        |member: &MemberId| Some((*member, Bytes(listed.verifying_shares.get(member)?.to_vec())));
+        |member: &MemberId| Some((*member, Bytes(listed.verifying_shares.get(member)?.clone())));
     Ok(holders.iter().filter_map(share).take(needed.into()).collect())
 }
 

@@ -17,7 +17,14 @@ fn at(height: i64) -> Option<Past> {
 
 /// Member `of`'s shard, which member `to` gets.
 fn shard(dealt: &Dealt, of: u16, to: u16, t: u16, last_signed: Option<Past>) -> Shard {
-    Shard::new(&chain(), id(to), t, &dealt.public_key, &dealt.shares[&id(of)], last_signed)
+    Shard::new(
+        &chain(),
+        id(to),
+        t,
+        &dealt.public_key,
+        &(&dealt.shares[&id(of)]).into(),
+        last_signed,
+    )
 }
 
 fn public(dealt: &Dealt, of: u16) -> Bytes {
@@ -76,7 +83,8 @@ async fn shards_that_do_not_fit_are_refused_before_anything_is_stored() {
     let own = |of: u16| shard(&dealt, of, of, 2, at(5));
     let told = |of: u16, t: u16| shard(&dealt, of, of, t, at(5));
     // Another chain's shard, of which somebody has changed the public key.
-    let foreign = Shard::new(&chain(), id(2), 2, &dealt.public_key, &other.shares[&id(2)], at(5));
+    let foreign =
+        Shard::new(&chain(), id(2), 2, &dealt.public_key, &(&other.shares[&id(2)]).into(), at(5));
     let never = |of: u16| shard(&dealt, of, of, 2, None);
     let three = self::dealt(9, 3, 3);
     let of_three = |of: u16| shard(&three, of, of, 2, at(5));
@@ -127,6 +135,7 @@ async fn a_member_deals_its_shard_only_as_it_has_described_it() {
         threshold: 2,
         generation: 1,
         list: members(3).hash_beside(&chain()),
+        is_bls: false,
         dealers: Some([1, 2].map(|of| (id(of), public(&dealt, of))).into()),
         shards: Some(shards),
     };

@@ -43,6 +43,9 @@ pub enum ControlRequest {
     NewKey {
         chain: ChainId,
         threshold: u16,
+        /// Ed25519 otherwise.
+        #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+        is_bls: bool,
     },
     /// Take this member's shard of a key that another program has split. If it is the last one, replies follow until
     /// all members have shares of the key.

@@ -11,6 +11,7 @@ use super::{
     MAX_COMMITMENTS, MAX_REASON_BYTES, MAX_SETS, MAX_SOFTWARE_BYTES, WireError, array, at_most, pb,
     raw, recovery,
 };
+use crate::bls::SignatureShare;
 use crate::frost::RawCommitment;
 use crate::protocol::{
     Answer, AnswerBody, Approval, ApprovalRequest, Certificates, Declined, Forward, Forwarded,
@@ -108,6 +109,11 @@ fn answer(answer: pb::Answer) -> Result<Answer, WireError> {
             )?);
             shares.extend(decode_shares("non-rp shares", Part::NonRp, &message.non_rp_shares)?);
             AnswerBody::Shares(shares)
+        }
+        pb::answer::Body::BlsShares(pb::BlsShares { shares }) => {
+            at_most("BLS shares", Part::ALL.len(), shares.len())?;
+            let shares = shares.iter().map(|share| array("BLS share", share).map(SignatureShare));
+            AnswerBody::BlsShares(shares.collect::<Result<_, _>>()?)
         }
         pb::answer::Body::Approval(message) => AnswerBody::Approval(Approval {
             coordinator: MemberId::new(message.coordinator.into())?,

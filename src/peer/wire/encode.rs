@@ -100,6 +100,12 @@ fn answer(answer: Answer) -> Result<pb::Answer, WireError> {
             extension_shares: encode_shares("extension shares", Part::Extension, &shares)?,
             non_rp_shares: encode_shares("non-rp shares", Part::NonRp, &shares)?,
         }),
+        AnswerBody::BlsShares(shares) => {
+            at_most("BLS shares", Part::ALL.len(), shares.len())?;
+            pb::answer::Body::BlsShares(pb::BlsShares {
+                shares: shares.iter().map(|share| share.0.to_vec()).collect(),
+            })
+        }
         AnswerBody::Approval(approval) => pb::answer::Body::Approval(pb::Approval {
             coordinator: u32::from(approval.coordinator.get()),
             content: approval.content.to_vec(),

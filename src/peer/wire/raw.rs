@@ -4,6 +4,7 @@ use super::fields::{key, session, text};
 use super::sets::{decode_sets, decode_shares, encode_sets, encode_shares};
 use super::verdict::{decode_failure, encode_failure};
 use super::{MAX_REASON_BYTES, MAX_SETS, WireError, array, at_most, pb};
+use crate::bls::SignatureShare;
 use crate::privval::{MAX_RAW_BYTES, RawMessage};
 use crate::protocol::{Part, RawAnswer, RawAnswerBody, RawShareRequest};
 use crate::types::{ChainId, SetupHash, printable};
@@ -14,7 +15,6 @@ pub(super) fn encode_share_request(
     request: RawShareRequest,
 ) -> Result<pb::RawShareRequest, WireError> {
     check_message(&request.message)?;
-    check_sets(request.sets.len())?;
     let message = match request.message {
         RawMessage::Plain(bytes) => Message::Plain(bytes),
         RawMessage::Celestia { raw_bytes, unique_id } => {
@@ -41,7 +41,6 @@ pub(super) fn decode_share_request(
         }
     };
     check_message(&message)?;
-    check_sets(request.sets.len())?;
     Ok(RawShareRequest {
         session: session(&request.session)?,
         chain: ChainId::new(request.chain)?,
@@ -63,16 +62,13 @@ fn check_message(message: &RawMessage) -> Result<(), WireError> {
     }
 }
 
-fn check_sets(sets: usize) -> Result<(), WireError> {
-    if sets == 0 { Err(WireError::Empty("sets")) } else { Ok(()) }
-}
-
 pub(super) fn encode_answer(answer: RawAnswer) -> Result<pb::RawAnswer, WireError> {
     at_most("answered sets", MAX_SETS, answer.sets.len())?;
     let body = match answer.body {
         RawAnswerBody::Shares(shares) => {
             Body::Shares(pb::RawShares { shares: encode_shares("shares", Part::Vote, &shares)? })
         }
+        RawAnswerBody::BlsShare(share) => Body::BlsShare(share.0.to_vec()),
         RawAnswerBody::Refused(why) => Body::Refused(printable(&why, MAX_REASON_BYTES)),
         RawAnswerBody::Failed(failure) => Body::Failed(encode_failure(failure)),
     };
@@ -84,6 +80,9 @@ pub(super) fn decode_answer(answer: pb::RawAnswer) -> Result<RawAnswer, WireErro
     let body = match answer.body.ok_or(WireError::Missing("body of an answer"))? {
         Body::Shares(message) => {
             RawAnswerBody::Shares(decode_shares("shares", Part::Vote, &message.shares)?)
+        }
+        Body::BlsShare(share) => {
+            RawAnswerBody::BlsShare(SignatureShare(array("BLS share", &share)?))
         }
         Body::Refused(why) => RawAnswerBody::Refused(text("reason", MAX_REASON_BYTES, why)?),
         Body::Failed(value) => RawAnswerBody::Failed(decode_failure(value)?),

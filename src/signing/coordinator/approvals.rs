@@ -1,7 +1,7 @@
 //! Whole keys: collects approvals, uses the key once a set of approvals is complete, and takes its
 //! signatures.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use tracing::debug;
@@ -14,18 +14,18 @@ use crate::protocol::{
 };
 use crate::signing::verified;
 use crate::signing::verified::Made;
-use crate::types::{ChainId, MemberId};
+use crate::types::{ChainId, Incarnation, MemberId};
 use cosigner_core::approvals::OwnApproval;
 
 /// Most approval sessions for one request. Limits the writes and messages that it causes.
-const MOST_SESSIONS: u32 = 12;
+pub(super) const MOST_SESSIONS: u32 = 12;
 
 /// Time limit for this member's own approval. After it, another member is asked to coordinate: this
 /// member may not use the key without its own approval, and its disk is slow.
 const OWN_APPROVAL_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Delay before a session that cannot complete is replaced, doubled each time.
-const OPEN_AGAIN: Duration = Duration::from_millis(10);
+pub(super) const OPEN_AGAIN: Duration = Duration::from_millis(10);
 
 impl Coordinator {
     /// Asks the reachable members, this one included, for their approvals, except those that could not
@@ -71,16 +71,29 @@ impl Coordinator {
         });
         // Cannot fail here: the same settings were checked when the request arrived.
         let Ok(set) = set else { return };
-        let (key, setup) = (key.id, key.setup);
-        session.id = id;
-        session.trace.sets = session.trace.sets.saturating_add(1);
-        session.trace.ordered.get_or_insert(now);
         session.hedge_at = Some(now + OWN_APPROVAL_TIMEOUT);
         session.approvals =
             Some(OpenApprovals { asked: members, refused: BTreeSet::new(), set: Some(set) });
+        self.ask_all(chain, previous, (id, asked), now);
+    }
+
+    /// Goes on as session `id`, and sends its request to these members.
+    pub(super) fn ask_all(
+        &mut self,
+        chain: &ChainId,
+        previous: SessionId,
+        (id, asked): (SessionId, BTreeMap<MemberId, Incarnation>),
+        now: Instant,
+    ) {
+        let me = self.member_table.me();
+        let Some(session) = find(&mut self.chain_queues, chain, previous) else { return };
+        let (key, setup, fields) = (session.key.id, session.key.setup, session.fields.clone());
+        session.id = id;
+        session.trace.sets = session.trace.sets.saturating_add(1);
+        session.trace.ordered.get_or_insert(now);
         // Ask the others first: this member then writes while the messages travel.
         let others = asked.keys().copied().filter(|&member| member != me);
-        let requests = others.chain([me]).map(|to| {
+        let requests = others.chain(asked.contains_key(&me).then_some(me)).map(|to| {
             let (chain, fields, asked) = (chain.clone(), fields.clone(), asked.clone());
             let extension = session.carry(to, me);
             (to, ApprovalRequest { session: id, chain, key, setup, fields, extension, asked })
@@ -195,16 +208,10 @@ impl Coordinator {
     ) -> bool {
         let Some(queue) = self.chain_queues.get_mut(chain) else { return false };
         let (key, hrs) = (queue.key.clone(), content.fields.hrs());
-        let (verified, extension) = made.parts();
+        let (verified, _) = made.parts();
         let mut waited = Vec::new();
         for session in queue.sessions.iter_mut().filter(|session| session.waits_for(content)) {
-            if session.wants_vote() {
-                session.vote = verified.cloned();
-            }
-            if let Some(extension) = extension {
-                session.extension_signature = Some(extension.replay_protected.clone());
-                session.non_rp_signature.clone_from(&extension.non_rp);
-            }
+            session.take_signatures(made);
             waited.push(session.id);
         }
         let known = queue.settled.as_ref().map(|settled| settled.fields().hrs());

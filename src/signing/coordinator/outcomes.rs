@@ -153,6 +153,10 @@ impl Coordinator {
                     self.session_is_late(&chain, id, now);
                     continue;
                 }
+                if session.key.is_split_bls() {
+                    self.ask_for_shares(&chain, id, now);
+                    continue;
+                }
                 session.hedges = session.hedges.saturating_add(1);
                 // Other members are late now, so those that were put off may be faster by this
                 // time.

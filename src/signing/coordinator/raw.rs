@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tracing::warn;
 
+use super::first_shares::FirstShares;
 use super::member_table::{MemberTable, Wanted};
 use super::open_sets::OpenSets;
 use super::raw_session::{
@@ -14,10 +15,10 @@ use super::raw_session::{
 use super::{Action, Coordinator, NEED_COMMITMENTS, Present};
 use crate::backend::KeyFault;
 use crate::protocol::{
-    Failure, Message, Misbehaviour, Part, RawAnswer, RawAnswerBody, RawShareRequest, SessionId,
-    SigningSet,
+    Failure, Message, Misbehaviour, Part, RawAnswer, RawAnswerBody, SessionId, SigningSet,
 };
 use crate::signing::engine::io::Effect;
+use crate::signing::task::{Sum, Summed, Task};
 use crate::types::{Line, LineLimit, MemberId, Signature};
 use cosigner_core::participant::POOL_TARGET;
 
@@ -82,6 +83,7 @@ impl Coordinator {
             bytes: allowed.as_bytes().to_vec(),
             deadline,
             sets: OpenSets::default(),
+            first_shares: None,
             excluded: BTreeSet::new(),
             refusals: BTreeMap::new(),
             hedge_at: None,
@@ -116,25 +118,21 @@ impl Coordinator {
         let Self { raw, member_table, .. } = self;
         let session = raw.sessions.iter_mut().find(|session| session.id == id);
         let Some(session) = session else { return };
-        let set = open(member_table, session, now);
-        let timeout = SET_TIMEOUT * 2_u32.pow(session.trace.sets.saturating_sub(1).min(5));
-        session.hedge_at = Some(now + timeout);
-        match set {
-            Some(set) => {
-                let request = RawShareRequest {
-                    session: id,
-                    chain: session.key.chain.clone(),
-                    key: session.key.id,
-                    setup: session.key.setup,
-                    message: session.message.clone(),
-                    sets: vec![set],
-                };
-                let me = member_table.me();
-                let members = request.sets.iter().flat_map(|set| set.signers.keys().copied());
+        let asked = match session.key.has_nonces() {
+            true => {
+                let set = open(member_table, session, now);
+                let timeout = SET_TIMEOUT * 2_u32.pow(session.trace.sets.saturating_sub(1).min(5));
+                session.hedge_at = Some(now + timeout);
+                set.map(|set| (set.signers.keys().copied().collect(), vec![set]))
+            }
+            false => all_holders(member_table, session).map(|members| (members, Vec::new())),
+        };
+        match asked {
+            Some((members, sets)) => {
                 // Ask the others first: this member then computes its share while the messages
                 // travel.
-                let mut members: Vec<MemberId> = members.collect();
-                members.sort_by_key(|&member| member == me);
+                let (mut members, request): (Vec<MemberId>, _) = (members, session.request(sets));
+                members.sort_by_key(|&member| member == member_table.me());
                 for to in members {
                     self.actions.push(Action::Send {
                         to,
@@ -142,7 +140,7 @@ impl Coordinator {
                     });
                 }
             }
-            None if session.sets.has_live() => {}
+            None if session.is_live() => {}
             None => self.end_raw_without_quorum(id),
         }
     }
@@ -160,7 +158,9 @@ impl Coordinator {
                 "no quorum for raw bytes: too few members or nonces are available".into(),
             )
         };
-        for to in self.member_table.short_of(KEPT_FOR_VOTES + 1) {
+        let has_nonces = session.key.has_nonces();
+        for to in self.member_table.short_of(KEPT_FOR_VOTES + 1).into_iter().filter(|_| has_nonces)
+        {
             self.actions.push(Action::Send { to, message: NEED_COMMITMENTS });
         }
         self.finish_raw(id, verdict);
@@ -178,9 +178,14 @@ impl Coordinator {
                     self.raw_share(member, id, share, present.now);
                 }
             }
+            RawAnswerBody::BlsShare(share) => {
+                let open = self.raw_signing_session(id).and_then(|it| it.first_shares.as_mut());
+                open.into_iter().for_each(|open| open.take(member, vec![share]));
+                self.add_up_raw(id);
+            }
             RawAnswerBody::Refused(why) => {
                 let Some(session) = self.raw_signing_session(id) else { return };
-                if session.sets.end(member, &sets) {
+                if session.lose(member, &sets) {
                     session.excluded.insert(member);
                     session.refusals.insert(member, why.clone());
                     self.log_raw(member, &format!("refuses raw bytes: {why}"), present.now);
@@ -188,7 +193,7 @@ impl Coordinator {
             }
             RawAnswerBody::Failed(failure) => {
                 let Some(session) = self.raw_signing_session(id) else { return };
-                if !session.sets.end(member, &sets) {
+                if !session.lose(member, &sets) {
                     return;
                 }
                 // Exclude also a member that does not know its own nonce: it would spoil every set.
@@ -221,19 +226,54 @@ impl Coordinator {
                 session.trace.settled = Some(now);
                 self.finish_raw(id, RawVerdict::Signed(signature));
             }
-            Err(error) => {
-                session.excluded.extend(error.culprits());
-                session.trace.culprits.extend(error.culprits());
-                for &member in error.culprits() {
-                    self.member_table.penalise(member, now);
-                    self.actions.push(Action::Blame { member, kind: Misbehaviour::WrongShare });
-                }
+            Err(error) => self.blame_raw(id, error.culprits(), now),
+        }
+    }
+
+    fn blame_raw(&mut self, id: SessionId, culprits: &BTreeSet<MemberId>, now: Instant) {
+        let Some(session) = self.raw_signing_session(id) else { return };
+        session.excluded.extend(culprits);
+        session.trace.culprits.extend(culprits);
+        for &member in culprits {
+            self.member_table.penalise(member, now);
+            self.actions.push(Action::Blame { member, kind: Misbehaviour::WrongShare });
+        }
+    }
+
+    fn add_up_raw(&mut self, id: SessionId) {
+        let Some(session) = self.raw_signing_session(id) else { return };
+        let needed = session.key.threshold.t();
+        let Some(shares) = session.first_shares.as_mut().and_then(|open| open.begin_sum(needed))
+        else {
+            return;
+        };
+        let task = Task::raw_sum(
+            Sum { key: Arc::clone(&session.key), session: id, shares },
+            session.bytes.clone(),
+        );
+        self.actions.push(Action::Effect(Effect::Compute(Box::new(task))));
+    }
+
+    /// Takes the sum of BLS shares, which has verified (I5), or goes on without those whose shares were wrong.
+    pub(crate) fn raw_summed(&mut self, summed: Summed<Signature>, now: Instant) {
+        let Summed { session: id, signers, outcome } = summed;
+        let Some(session) = self.raw_signing_session(id) else { return };
+        match outcome {
+            Ok(signature) => {
+                (session.trace.settled, session.trace.signers) = (Some(now), signers);
+                self.finish_raw(id, RawVerdict::Signed(signature));
+            }
+            Err(culprits) => {
+                session.first_shares.iter_mut().for_each(|open| open.drop_shares(&culprits));
+                self.blame_raw(id, &culprits, now);
+                self.add_up_raw(id);
+                self.open_raw_set_if_lost(id, now);
             }
         }
     }
 
     fn open_raw_set_if_lost(&mut self, id: SessionId, now: Instant) {
-        if self.raw_signing_session(id).is_some_and(|session| !session.sets.has_live()) {
+        if self.raw_signing_session(id).is_some_and(|session| !session.is_live()) {
             self.open_raw_set(id, now);
         }
     }
@@ -251,9 +291,9 @@ impl Coordinator {
     pub(super) fn raw_link_down(&mut self, member: MemberId, now: Instant) {
         for id in self.raw_sessions() {
             if let Some(session) = self.raw_signing_session(id)
-                && session.sets.late().contains(&member)
+                && session.late().contains(&member)
             {
-                session.sets.end(member, &[]);
+                session.lose(member, &[]);
                 self.open_raw_set_if_lost(id, now);
             }
         }
@@ -347,10 +387,25 @@ fn open(
     Some(round.signing_set(member_table))
 }
 
+/// All that can give a share of a BLS key are asked, once.
+fn all_holders(
+    member_table: &MemberTable,
+    session: &mut RawSigningSession,
+) -> Option<Vec<MemberId>> {
+    let mut members: Vec<MemberId> = member_table.reachable().into_keys().collect();
+    members.retain(|member| session.key.members.contains(member));
+    if session.first_shares.is_some() || members.len() < usize::from(session.key.threshold.t()) {
+        return None;
+    }
+    session.first_shares = Some(FirstShares::of(members.iter().copied().collect()));
+    session.trace.sets = 1;
+    Some(members)
+}
+
 fn no_answer(session: &RawSigningSession) -> String {
     if session.key.is_whole() {
         return "the key is busy, or its backend is slow".to_owned();
     }
-    let late: Vec<String> = session.sets.late().iter().map(ToString::to_string).collect();
+    let late: Vec<String> = session.late().iter().map(ToString::to_string).collect();
     format!("no quorum for raw bytes in time; no answer from member {}", late.join(", "))
 }

@@ -12,10 +12,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Instant;
 
+use super::first_shares::FirstShares;
 use super::open_sets::OpenSets;
 use crate::frost::FrostError;
 use crate::privval::{RawAllowed, RawMessage};
-use crate::protocol::{SessionId, SetShare};
+use crate::protocol::{RawShareRequest, SessionId, SetShare, SigningSet};
 use crate::types::{ChainId, LineLimit, MemberId, Signature};
 use cosigner_core::key::ChainKey;
 
@@ -81,6 +82,8 @@ pub(crate) struct RawSigningSession {
     pub(crate) deadline: Instant,
     /// Each has one round.
     pub(crate) sets: OpenSets,
+    /// In their place, for a split BLS key.
+    pub(crate) first_shares: Option<FirstShares>,
     /// Members that can no longer take part.
     pub(crate) excluded: BTreeSet<MemberId>,
     pub(crate) refusals: BTreeMap<MemberId, String>,
@@ -116,6 +119,34 @@ impl RawRequestTrace {
 }
 
 impl RawSigningSession {
+    /// Those that may still answer.
+    pub(crate) fn late(&self) -> BTreeSet<MemberId> {
+        self.first_shares.as_ref().map_or_else(|| self.sets.late(), FirstShares::late)
+    }
+
+    pub(crate) fn is_live(&self) -> bool {
+        self.first_shares
+            .as_ref()
+            .map_or_else(|| self.sets.has_live(), |open| open.is_live(self.key.threshold.t()))
+    }
+
+    /// A member gives no share in these sets, or in any. Returns whether it was asked for one.
+    pub(crate) fn lose(&mut self, member: MemberId, sets: &[u32]) -> bool {
+        let was_asked = self.late().contains(&member);
+        match &mut self.first_shares {
+            Some(open) => {
+                open.lose(member);
+                was_asked
+            }
+            None => self.sets.end(member, sets),
+        }
+    }
+
+    pub(crate) fn request(&self, sets: Vec<SigningSet>) -> RawShareRequest {
+        let (chain, key, setup) = (self.key.chain.clone(), self.key.id, self.key.setup);
+        RawShareRequest { session: self.id, chain, key, setup, message: self.message.clone(), sets }
+    }
+
     /// Takes one share. Returns the signature once it is complete and verified, or the members whose
     /// shares are invalid.
     pub(crate) fn offer(

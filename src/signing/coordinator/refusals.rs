@@ -36,6 +36,7 @@ impl Coordinator {
             AnswerBody::Shares(shares) => {
                 shares.iter().all(|share| session.sets.asked_in(member, share.set))
             }
+            AnswerBody::BlsShares(_) => session.key.is_split_bls() && session.asked(member),
             AnswerBody::Approval(_) | AnswerBody::Denied(_) | AnswerBody::Failed(_) => {
                 session.asked(member)
             }
@@ -102,8 +103,8 @@ impl Coordinator {
         }
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
         // Open another approval session or signing set without the cause.
-        if again && session.key.is_whole() && failure == Failure::SupersededSigner {
-            self.open_session(chain, id, present.now);
+        if again && !session.key.has_nonces() && failure == Failure::SupersededSigner {
+            self.open_set(chain, id, present.now);
             return self.resume_waiting(chain, present);
         }
         let again = again && session.trouble(member) <= MOST_TROUBLES;
@@ -117,7 +118,7 @@ impl Coordinator {
     /// once.
     pub(super) fn ask_again_if_needed(&mut self, chain: &ChainId, id: SessionId, now: Instant) {
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
-        let stuck = !session.key.is_whole() && !session.is_complete() && !session.has_live_set();
+        let stuck = session.key.has_nonces() && !session.is_complete() && !session.has_live_set();
         if stuck && !session.put_off.is_empty() {
             session.put_off.clear();
             self.open_set(chain, id, now);
@@ -162,6 +163,9 @@ impl Coordinator {
         }
         if let Some(approvals) = session.approvals.as_mut().filter(|_| !over.is_empty()) {
             approvals.refused.clone_from(&approvals.asked);
+        }
+        if let Some(open) = session.first_shares.as_mut().filter(|_| !over.is_empty()) {
+            open.drop_shares(&open.asked.clone());
         }
         !over.is_empty()
     }

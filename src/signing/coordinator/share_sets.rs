@@ -34,6 +34,9 @@ impl Coordinator {
         if session.key.is_whole() {
             return self.open_session(chain, id, now);
         }
+        if session.key.is_split_bls() {
+            return self.ask_for_shares(chain, id, now);
+        }
         let mut opened = Vec::with_capacity(2);
         if let Some(first) = open(&mut self.member_table, session, now) {
             opened.push(first);
@@ -124,6 +127,9 @@ impl Coordinator {
         if session.key.is_whole() {
             return self.lost_approval(chain, id, member, now);
         }
+        if session.key.is_split_bls() {
+            return self.lost_share(chain, id, member, now);
+        }
         session.sets.end(member, sets);
         if session.is_complete() || session.has_live_set() {
             return;
@@ -160,6 +166,9 @@ impl Coordinator {
         if exclude {
             session.excluded.insert(member);
         }
+        if session.key.is_split_bls() {
+            return self.lost_share(chain, id, member, present.now);
+        }
         if !session.is_complete() && !session.has_live_set() {
             self.open_set(chain, id, present.now);
         }
@@ -168,7 +177,8 @@ impl Coordinator {
 
     /// Opens signing sets for sessions that could not open one before.
     pub(crate) fn retry(&mut self, now: Instant) {
-        let stuck = |session: &&SigningSession| session.key.is_whole() || !session.has_live_set();
+        let stuck =
+            |session: &&SigningSession| !session.key.has_nonces() || !session.has_live_set();
         let sessions = self.chain_queues.values().flat_map(|queue| &queue.sessions);
         let stuck: Vec<(ChainId, SessionId)> = sessions
             .filter(|session| !session.is_complete())

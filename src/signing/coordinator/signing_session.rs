@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use super::first_shares::FirstShares;
 use super::open_sets::OpenSets;
 use super::{Content, Origin};
 use crate::backend::ApprovalSet;
@@ -11,7 +12,7 @@ use crate::frost::{RawShare, SigningPackage};
 use crate::privval::{Extension, ExtensionSignature, Fields};
 use crate::protocol::{Carried, Part, SessionId};
 use crate::signing::request_trace::{RequestTrace, TracedAnswer};
-use crate::signing::verified::message_of;
+use crate::signing::verified::{Made, message_of};
 use crate::types::{MemberId, Signature};
 use crate::watermark::Denial;
 use cosigner_core::key::ChainKey;
@@ -57,6 +58,8 @@ pub(crate) struct SigningSession {
     pub(crate) sets: OpenSets,
     /// The approvals that are being collected, if the key is whole.
     pub(crate) approvals: Option<OpenApprovals>,
+    /// The shares that are being collected, if it is a split BLS key.
+    pub(crate) first_shares: Option<FirstShares>,
     pub(crate) vote: Option<Verified>,
     /// The vote was already signed. Only the extension is signed now.
     pub(crate) is_repeat: bool,
@@ -103,6 +106,7 @@ impl SigningSession {
             requests: vec![request],
             sets: OpenSets::default(),
             approvals: None,
+            first_shares: None,
             is_repeat: vote.is_some(),
             vote,
             extension_signature: None,
@@ -189,20 +193,23 @@ impl SigningSession {
         if let Some(approvals) = &self.approvals {
             return approvals.late();
         }
-        self.sets.late()
+        self.first_shares.as_ref().map_or_else(|| self.sets.late(), FirstShares::late)
     }
 
     pub(crate) fn asked(&self, member: MemberId) -> bool {
-        match &self.approvals {
-            Some(approvals) => approvals.asked.contains(&member),
-            None => self.sets.asked(member),
-        }
+        self.asked_at_once()
+            .map_or_else(|| self.sets.asked(member), |asked| asked.contains(&member))
     }
 
-    /// Members that were asked in live signing sets, or in the present approval session.
+    /// Those that were asked, if the key has no signing sets.
+    fn asked_at_once(&self) -> Option<&BTreeSet<MemberId>> {
+        let approvals = self.approvals.as_ref().map(|approvals| &approvals.asked);
+        approvals.or(self.first_shares.as_ref().map(|open| &open.asked))
+    }
+
+    /// Members that were asked in live signing sets, or all at once.
     pub(crate) fn asked_members(&self) -> impl Iterator<Item = MemberId> {
-        let approvals = self.approvals.iter().flat_map(|approvals| &approvals.asked);
-        self.sets.asked_members().chain(approvals.copied())
+        self.sets.asked_members().chain(self.asked_at_once().into_iter().flatten().copied())
     }
 
     /// Counts one more failure of a member, and returns how many there have been.
@@ -212,15 +219,27 @@ impl SigningSession {
         *troubles
     }
 
-    /// A member that was asked for its approval is gone. Its return may make the quorum, so it
+    /// A member that was asked with all others is gone. Its return may make the quorum, so it
     /// justifies a new session, but only once: a member that keeps reconnecting would end every
     /// session before the others have approved.
     pub(crate) fn ask_again_when_back(&mut self, member: MemberId) {
-        if self.approvals.is_some()
-            && self.trouble(member) == 1
-            && let Some(approvals) = &mut self.approvals
-        {
-            approvals.asked.remove(&member);
+        if self.asked_at_once().is_some() && self.trouble(member) == 1 {
+            let approvals = self.approvals.iter_mut().map(|approvals| &mut approvals.asked);
+            for asked in approvals.chain(self.first_shares.iter_mut().map(|open| &mut open.asked)) {
+                asked.remove(&member);
+            }
+        }
+    }
+
+    /// Takes the signatures that were made for it at once.
+    pub(crate) fn take_signatures(&mut self, made: &Made) {
+        let (vote, extension) = made.parts();
+        if self.wants_vote() {
+            self.vote = vote.cloned();
+        }
+        if let Some(extension) = extension {
+            self.extension_signature = Some(extension.replay_protected.clone());
+            self.non_rp_signature.clone_from(&extension.non_rp);
         }
     }
 
@@ -249,7 +268,9 @@ impl SigningSession {
         if let Some(approvals) = &self.approvals {
             return approvals.is_live(needed);
         }
-        self.sets.has_live()
+        self.first_shares
+            .as_ref()
+            .map_or_else(|| self.sets.has_live(), |open| open.is_live(self.key.threshold.t()))
     }
 
     /// Whether the whole key is being used for this session, with exactly this content.

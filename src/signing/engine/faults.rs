@@ -65,7 +65,10 @@ pub(super) const fn of_answer(answer: &AnswerBody) -> Option<Misbehaviour> {
     match answer {
         AnswerBody::Failed(failure) => of_failure(*failure),
         AnswerBody::Denied(Denial::HeightJump { .. }) => Some(Misbehaviour::HeightJump),
-        AnswerBody::Denied(_) | AnswerBody::Shares { .. } | AnswerBody::Approval(_) => None,
+        AnswerBody::Denied(_)
+        | AnswerBody::Shares { .. }
+        | AnswerBody::BlsShares(_)
+        | AnswerBody::Approval(_) => None,
     }
 }
 
@@ -74,7 +77,7 @@ pub(super) const fn of_raw_answer(answer: &RawAnswerBody) -> Option<Misbehaviour
     match answer {
         RawAnswerBody::Failed(failure) => of_failure(*failure),
         RawAnswerBody::Refused(_) => Some(Misbehaviour::ForbiddenBytes),
-        RawAnswerBody::Shares(_) => None,
+        RawAnswerBody::Shares(_) | RawAnswerBody::BlsShare(_) => None,
     }
 }
 

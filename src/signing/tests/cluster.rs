@@ -282,23 +282,47 @@ impl Cluster {
         ceilings: &[(MemberId, i64)],
         dialect: impl Fn(MemberId) -> Dialect,
     ) -> Self {
-        let mut rng = TestRng(7, 0);
-        let threshold = Threshold::new(t, n).unwrap();
-        let mut dealt = deal(&[3; 32], threshold, &mut rng).unwrap();
+        Self::split(Algorithm::Ed25519, (t, n), give_up_after, ceilings, dialect)
+    }
+
+    /// A connected cluster with a BLS key, and member 1 as leader.
+    pub(super) fn bls(t: u16, n: u16, dialect: impl Fn(MemberId) -> Dialect) -> Self {
+        let mut cluster =
+            Self::split(Algorithm::Bls12381, (t, n), Some(Duration::from_secs(3)), &[], dialect);
+        cluster.connect_all();
+        cluster.lead(Some(id(1)));
+        cluster
+    }
+
+    fn split(
+        algorithm: Algorithm,
+        (t, n): (u16, u16),
+        give_up_after: Option<Duration>,
+        ceilings: &[(MemberId, i64)],
+        dialect: impl Fn(MemberId) -> Dialect,
+    ) -> Self {
+        let (threshold, members) =
+            (Threshold::new(t, n).unwrap(), (1..=n.into()).map(id).collect());
+        let (public_key, mut shares) = crate::key_share::split(
+            algorithm,
+            &[3; 32],
+            (threshold, &members),
+            &mut TestRng(7, 0),
+            |_, _| (),
+        )
+        .unwrap();
         let listed = ClusterKey {
             chain: chain(),
-            public_key: dealt.public_key.clone(),
+            public_key,
             threshold: Some(threshold),
             generation: 1,
-            verifying_shares: dealt
-                .verifying_shares
+            verifying_shares: shares
                 .iter()
-                .map(|(&member, share)| (member, share.to_bytes()))
+                .map(|(&member, share)| (member, share.public().clone()))
                 .collect(),
         };
-        let members: BTreeSet<MemberId> = dealt.shares.keys().copied().collect();
         Self::of(&members, give_up_after, ceilings, |me| {
-            let share = dealt.shares.remove(&me).unwrap();
+            let share = shares.remove(&me).unwrap();
             let key = ChainKey::new(me, &listed, SetupHash([1; 32]), share).unwrap();
             key.with_dialect(dialect(me))
         })
@@ -396,7 +420,9 @@ impl Cluster {
             public_key: dealt.public_key.clone(),
             threshold: Some(threshold),
             generation: 1,
-            verifying_shares: shares.map(|(&member, share)| (member, share.to_bytes())).collect(),
+            verifying_shares: shares
+                .map(|(&member, share)| (member, share.to_bytes().to_vec()))
+                .collect(),
         };
         let share = dealt.shares.remove(&member).unwrap();
         let key = ChainKey::new(member, &listed, SetupHash([2; 32]), share).unwrap();
@@ -780,7 +806,7 @@ impl Cluster {
 }
 
 /// What a member's settings say of the chain.
-fn dialect(me: MemberId, v2: &[u64]) -> Dialect {
+pub(super) fn dialect(me: MemberId, v2: &[u64]) -> Dialect {
     match v2.contains(&u64::from(me.get())) {
         true => Dialect { version: Version::V2, non_rp_extensions: true, ..Dialect::default() },
         false => Dialect::default(),

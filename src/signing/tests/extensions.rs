@@ -55,9 +55,13 @@ fn clusters() -> [Cluster; 2] {
     [Cluster::v2(2, 3, &ALL), Cluster::whole_v2(3, &ALL)]
 }
 
+fn bls() -> Cluster {
+    Cluster::bls(2, 3, |me| super::cluster::dialect(me, &ALL))
+}
+
 #[test]
 fn both_kinds_of_extension_are_signed_also_if_they_are_empty() {
-    for mut cluster in clusters() {
+    for mut cluster in clusters().into_iter().chain([bls()]) {
         for (height, at, raw) in [(1, 1, "raw"), (2, 2, "raw"), (3, 3, ""), (4, 1, "")] {
             let (fields, extension) = (precommit(height, 1, 6), both("", raw));
             let verdict = answer(&mut cluster, at, fields.clone(), &extension);

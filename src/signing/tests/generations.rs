@@ -24,7 +24,9 @@ fn dealt(seed: [u8; 32], t: u16, n: u16, generation: u8) -> Keys {
         public_key: dealt.public_key.clone(),
         threshold: Some(threshold),
         generation: generation.into(),
-        verifying_shares: shares.map(|(&member, share)| (member, share.to_bytes())).collect(),
+        verifying_shares: shares
+            .map(|(&member, share)| (member, share.to_bytes().to_vec()))
+            .collect(),
     };
     let key = |(me, share)| {
         (me, Arc::new(ChainKey::new(me, &listed, SetupHash([generation; 32]), share).unwrap()))

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use getrandom::SysRng;
 
-use super::Dealt;
+use super::{Dealt, DealtIn};
 use crate::frost::error::DealError;
-use crate::frost::{FrostError, HedgeSecret, SigningPackage, VerifyingKey, commit, sign};
+use crate::frost::{Curve, FrostError, HedgeSecret, SigningPackage, VerifyingKey, commit, sign};
 use crate::types::MemberId;
 
 /// Signed by every set and thrown away. No sign bytes of a chain look like it: it is not as long as
 /// a length prefix of 7 says, and as a field without one it would be of wire type 7, which does not
 /// exist.
-const TEST_MESSAGE: &[u8] = b"\x07cosigner: trying out freshly split shares";
+pub(crate) const TEST_MESSAGE: &[u8] = b"\x07cosigner: trying out freshly split shares";
 
 impl Dealt {
     /// Makes one signature with each set of t members, with nonces of its own from the system's
@@ -22,17 +22,8 @@ impl Dealt {
     /// # Errors
     /// [`DealError::Share`] if a share and its public share do not belong together,
     /// [`DealError::Subset`] if a set cannot sign.
-    pub fn prove(&self, mut progress: impl FnMut(usize, usize)) -> Result<(), DealError> {
-        self.check_members()?;
-        let members: Vec<_> = self.shares.keys().copied().collect();
-        let sets = subsets(&members, self.threshold.t());
-        progress(0, sets.len());
-        for (index, signers) in sets.iter().enumerate() {
-            self.try_out(signers)
-                .map_err(|error| DealError::Subset { signers: signers.clone(), error })?;
-            progress(index.saturating_add(1), sets.len());
-        }
-        Ok(())
+    pub fn prove(&self, progress: impl FnMut(usize, usize)) -> Result<(), DealError> {
+        self.prove_by(|signers| self.try_out(signers), progress)
     }
 
     fn try_out(&self, signers: &[MemberId]) -> Result<(), FrostError> {
@@ -53,6 +44,26 @@ impl Dealt {
         }
         let signature = package.aggregate(&shares, &self.verifying_shares)?;
         key.verify(TEST_MESSAGE, &signature)
+    }
+}
+
+impl<C: Curve> DealtIn<C> {
+    /// Has `try_out` sign with each set of t members.
+    pub(crate) fn prove_by(
+        &self,
+        mut try_out: impl FnMut(&[MemberId]) -> Result<(), FrostError>,
+        mut progress: impl FnMut(usize, usize),
+    ) -> Result<(), DealError> {
+        self.check_members()?;
+        let members: Vec<_> = self.shares.keys().copied().collect();
+        let sets = subsets(&members, self.threshold.t());
+        progress(0, sets.len());
+        for (index, signers) in sets.iter().enumerate() {
+            try_out(signers)
+                .map_err(|error| DealError::Subset { signers: signers.clone(), error })?;
+            progress(index.saturating_add(1), sets.len());
+        }
+        Ok(())
     }
 }
 

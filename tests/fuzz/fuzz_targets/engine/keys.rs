@@ -42,7 +42,7 @@ static KEYS: LazyLock<BTreeMap<MemberId, Arc<ChainKey>>> = LazyLock::new(|| {
         public_key: dealt.public_key.clone(),
         threshold: Some(threshold),
         generation: 1,
-        verifying_shares: shares.map(|(&id, share)| (id, share.to_bytes())).collect(),
+        verifying_shares: shares.map(|(&id, share)| (id, share.to_bytes().to_vec())).collect(),
     };
     let key = |it| {
         let share = dealt.shares.remove(&id(it)).unwrap();

@@ -1,0 +1,168 @@
+//! Threshold signatures with a BLS12-381 key: pure, no clock and no I/O.
+//!
+//! A member's share of a signature is an ordinary signature with its share of the key. Any t of them, weighted, add up to the one
+//! signature that there is. So there is one round and no nonce, and a wrong share shows against the member's public share.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bls12_381::{G1Affine, G1Projective, Scalar};
+use blst::MultiPoint as _;
+use blst::min_pk;
+use sha2::{Digest as _, Sha512};
+use zeroize::Zeroizing;
+
+use crate::frost::deal::prove::TEST_MESSAGE;
+use crate::frost::deal::{DealError, DealtIn};
+use crate::frost::{Curve, FrostError, PointFault, PointKind, ShareIn, weight};
+use crate::types::{Algorithm, BlsKey, BlsSecret, ClusterKey, MemberId, PublicKey, Signature};
+
+/// A share of a signature as it travels: a compressed point, not yet checked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SignatureShare(pub [u8; 96]);
+
+/// The group of BLS12-381 keys, G1.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Bls12381;
+
+/// A key as one of its holders has it.
+pub(crate) struct Shares {
+    own: BlsSecret,
+    public: BTreeMap<MemberId, BlsKey>,
+}
+
+impl Shares {
+    pub(crate) fn new(listed: &ClusterKey, own: &ShareIn<Bls12381>) -> Result<Self, FrostError> {
+        let decode =
+            |(member, bytes): (&MemberId, &Vec<u8>)| Some((*member, BlsKey::decode(bytes)?));
+        let public = listed.verifying_shares.iter().map(decode).collect::<Option<_>>();
+        Ok(Self { own: secret(own)?, public: public.ok_or(no_point(PointKind::VerifyingShare))? })
+    }
+
+    pub(crate) fn sign(&self, message: &[u8]) -> SignatureShare {
+        SignatureShare(self.own.sign(message))
+    }
+
+    /// The members whose shares are not those of the message.
+    pub(crate) fn culprits(
+        &self,
+        message: &[u8],
+        shares: &BTreeMap<MemberId, SignatureShare>,
+    ) -> BTreeSet<MemberId> {
+        let is_right = |member, share: &SignatureShare| {
+            self.public.get(member).is_some_and(|key| key.accepts(message, &share.0))
+        };
+        shares
+            .iter()
+            .filter(|(member, share)| !is_right(*member, share))
+            .map(|(member, _)| *member)
+            .collect()
+    }
+}
+
+/// The weighted sum of shares, which is the signature if they are t right ones. It is not verified.
+pub fn sum(shares: &BTreeMap<MemberId, SignatureShare>) -> Option<Signature> {
+    let points = shares.values().map(|share| min_pk::Signature::uncompress(&share.0).ok());
+    let points: Vec<min_pk::Signature> =
+        points.collect::<Option<_>>().filter(|_| !shares.is_empty())?;
+    let weights: Vec<u8> = shares
+        .keys()
+        .flat_map(|member| weight::<Bls12381>(*member, shares.keys()).to_bytes())
+        .collect();
+    Some(Signature::new(Algorithm::Bls12381, points.mult(&weights, 255).to_signature().compress()))
+}
+
+/// Has each set of t members sign, as [`crate::frost::deal::Dealt::prove`] does.
+pub(crate) fn prove(
+    dealt: &DealtIn<Bls12381>,
+    progress: impl FnMut(usize, usize),
+) -> Result<(), DealError> {
+    let share =
+        |(member, share)| Some((member, SignatureShare(secret(share).ok()?.sign(TEST_MESSAGE))));
+    let all: BTreeMap<&MemberId, SignatureShare> = dealt.shares.iter().filter_map(share).collect();
+    let (key, mut verified) = (BlsKey::decode(dealt.public_key.as_bytes()), None);
+    let try_out = |signers: &[MemberId]| {
+        let shares = signers.iter().filter_map(|member| Some((*member, *all.get(member)?)));
+        let signature = sum(&shares.collect()).ok_or(FrostError::InvalidAggregate)?;
+        // All sets come to the same bytes.
+        if verified.as_ref() != Some(&signature)
+            && !key.is_some_and(|key| key.accepts(TEST_MESSAGE, signature.as_bytes()))
+        {
+            return Err(FrostError::InvalidSignature);
+        }
+        verified = Some(signature);
+        Ok(())
+    };
+    dealt.prove_by(try_out, progress)
+}
+
+/// Shares are little-endian, and keys big-endian.
+pub(crate) fn reversed(bytes: &[u8; 32]) -> Zeroizing<[u8; 32]> {
+    let mut reversed = Zeroizing::new(*bytes);
+    reversed.reverse();
+    reversed
+}
+
+fn secret(share: &ShareIn<Bls12381>) -> Result<BlsSecret, FrostError> {
+    BlsSecret::from_bytes(&*reversed(&share.to_bytes())).ok_or(FrostError::ShareNotCanonical)
+}
+
+const fn no_point(kind: PointKind) -> FrostError {
+    FrostError::Point { kind, fault: PointFault::NotOnCurve }
+}
+
+/// The library has checked that it is of prime order.
+fn unless_identity(point: Option<G1Affine>, kind: PointKind) -> Result<G1Projective, FrostError> {
+    let point = point.ok_or(no_point(kind))?;
+    match point == G1Affine::identity() {
+        true => Err(FrostError::Point { kind, fault: PointFault::Identity }),
+        false => Ok(point.into()),
+    }
+}
+
+impl Curve for Bls12381 {
+    const ALGORITHM: Algorithm = Algorithm::Bls12381;
+    type Scalar = Scalar;
+    type Point = G1Projective;
+    type PrimePoint = G1Projective;
+    type Bytes = [u8; 48];
+
+    fn mul_base(scalar: &Scalar) -> G1Projective {
+        G1Projective::generator() * scalar
+    }
+
+    fn encode(point: &G1Projective) -> [u8; 48] {
+        G1Affine::from(point).to_compressed()
+    }
+
+    fn decode(bytes: &[u8; 48], kind: PointKind) -> Result<G1Projective, FrostError> {
+        unless_identity(G1Affine::from_compressed(bytes).into(), kind)
+    }
+
+    fn reduce(wide: &[u8; 64]) -> Scalar {
+        Scalar::from_bytes_wide(wide)
+    }
+
+    fn proof_challenge(dealer: MemberId, public: &[u8; 48], commitment: &[u8; 48]) -> Scalar {
+        let hash = Sha512::new_with_prefix(b"cosigner: BLS12-381 dealing, 1")
+            .chain_update(dealer.get().to_be_bytes());
+        Self::reduce(&hash.chain_update(public).chain_update(commitment).finalize().into())
+    }
+
+    fn key_pair(private: &[u8; 32]) -> Option<(Zeroizing<Scalar>, PublicKey)> {
+        let scalar = Zeroizing::new(Option::from(Scalar::from_bytes(&reversed(private)))?);
+        Some((scalar, BlsSecret::from_bytes(private)?.public_key()))
+    }
+
+    fn public_key(point: &G1Projective) -> PublicKey {
+        PublicKey::bls12381(G1Affine::from(point).to_uncompressed())
+    }
+
+    fn point_of(key: &PublicKey) -> Result<G1Projective, FrostError> {
+        let bytes =
+            key.as_bytes().try_into().map_err(|_| FrostError::NotEd25519(key.algorithm()))?;
+        unless_identity(G1Affine::from_uncompressed(bytes).into(), PointKind::PublicKey)
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -144,6 +144,15 @@ impl Keystore {
         share: &KeyShare,
     ) -> Result<(), KeystoreError> {
         self.compare_members(cluster)?;
+        self.records.commit(self.put_present(cluster, chain, share)?)
+    }
+
+    fn put_present(
+        &self,
+        cluster: &Cluster,
+        chain: &ChainId,
+        share: &KeyShare,
+    ) -> Result<Batch, KeystoreError> {
         let name = chain.as_str().as_bytes();
         let sealed = sealed(self.me(), cluster, chain, share)?;
         let mut batch = self.records.put(Batch::new(), SHARES, name, &sealed)?;
@@ -153,7 +162,7 @@ impl Keystore {
                 batch = self.records.put(batch, FORMER, &former_name(chain, &key), &former)?;
             }
         }
-        self.records.commit(batch)
+        Ok(batch)
     }
 
     /// Opens `keys/` that is not encrypted.

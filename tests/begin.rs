@@ -122,6 +122,8 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     it.assert_begun();
     it.cluster.wait_all_ready();
     assert!(it.begin(leader).contains("has begun here already"));
+    let (code, said) = run(it.cluster.home(first), &["approve", "--withdraw"], "");
+    assert!(code == 3 && said.contains("too late"), "{said}");
 }
 
 #[test]

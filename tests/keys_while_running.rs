@@ -16,8 +16,8 @@ use crate::findings::found;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::holders::{leave, reload, told};
-use crate::support::key;
 use crate::support::states::Precommit;
+use crate::support::{key, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const SECOND: &str = "second-1";
@@ -90,15 +90,21 @@ impl Second {
     }
 
     fn name_whole(&self, cluster: &Cluster, id: usize, file: &str, height: &str) -> (i32, String) {
+        self.name_whole_with(cluster, id, file, &["--state-height", height])
+    }
+
+    fn name_whole_with(
+        &self,
+        cluster: &Cluster,
+        id: usize,
+        file: &str,
+        state: &[&str],
+    ) -> (i32, String) {
         let (home, key, validator) =
             (cluster.home(id).to_str().unwrap(), self.path(file), self.asker.address());
         let init =
             ["init", "--join", home, "--chain-id", SECOND, "--backend", "file", "--path", &key];
-        run(
-            cluster.home(id),
-            &[&init[..], &["--validator", &validator, "--state-height", height]].concat(),
-            "",
-        )
+        run(cluster.home(id), &[&init[..], &["--validator", &validator], state].concat(), "")
     }
 
     #[track_caller]
@@ -144,7 +150,12 @@ fn a_key_that_waits_disturbs_no_other_chain() {
         assert!(cluster.ids().into_iter().all(|id| waits(cluster.home(id))));
         found(&cluster, 1, "ceiling_reached");
         assert!(!cluster.status(1).to_string().contains("validator_away"));
-        told(cluster.home(3), &["begin", "--state-height", "800000"], "");
+        assert_eq!(
+            run(cluster.home(3), &["begin", "--state-height", "800000"], "").0,
+            2,
+            "which chain?"
+        );
+        told(cluster.home(3), &["begin", "--chain-id", SECOND, "--state-height", "800000"], "");
         told(cluster.home(1), &["approve"], "y");
         second.refuses(800_000);
         signs(&mut second.asker, 800_001);
@@ -238,25 +249,41 @@ fn a_whole_key_that_has_left_the_list_is_over_when_it_comes_back_split_for_other
     [false, true].into_iter().for_each(comes_back_split);
 }
 
-fn comes_back_split(is_stopped: bool) {
-    let (mut cluster, _asker) = started(Shape::new(2, 3));
+#[test]
+fn a_whole_key_that_has_left_the_list_while_it_waited_stays_out() {
+    after_a_whole_key(&["--state-later"]);
+}
+
+/// A whole key has entered with this state, has left the list, and is refused by fewer members.
+fn after_a_whole_key(state: &[&str]) -> (Cluster, Asker, Second) {
+    let (mut cluster, asker) = started(Shape::new(2, 3));
     let second = Second::new(&cluster);
     let settings = [1, 2, 3].map(|id| cluster.home(id).join("cosigner.toml"));
     let before = settings.each_ref().map(|file| fs::read(file).unwrap());
-    (1..=3).for_each(|id| drop(second.name_whole(&cluster, id, "second.json", "5")));
+    (1..=3).for_each(|id| drop(second.name_whole_with(&cluster, id, "second.json", state)));
     for (id, (file, before)) in (1..).zip(settings.iter().zip(before)) {
         fs::write(file, before).unwrap();
         reload(&cluster, id);
         cluster.terminate(id);
         told(cluster.home(id), &["member", "drop-key", SECOND], SECOND);
         cluster.start(id);
-        cluster.wait_all_ready();
+        wait::until(
+            PATIENCE,
+            || cluster.log(id),
+            || cluster.get(id, "/status").is_some_and(|it| !it.body.contains("state_fenced")),
+        );
     }
+    cluster.wait_all_ready();
     leave(&mut cluster, &[3]);
-    second.name_whole(&cluster, 1, "second.json", "50");
-    let (code, said) = second.name_whole(&cluster, 2, "second.json", "50");
+    let again: &[&str] = if state == ["--state-later"] { state } else { &["--state-height", "50"] };
+    second.name_whole_with(&cluster, 1, "second.json", again);
+    let (code, said) = second.name_whole_with(&cluster, 2, "second.json", again);
     assert!(code == 1 && said.contains("has left its member list"), "{said}");
+    (cluster, asker, second)
+}
 
+fn comes_back_split(is_stopped: bool) {
+    let (mut cluster, _asker, second) = after_a_whole_key(&["--state-height", "5"]);
     second.split(&cluster, &["--state-height", "50"]);
     let (chain, key) =
         (ChainId::new(SECOND).unwrap(), key::public_of(&second.directory.join("second.json")).id());
@@ -267,7 +294,8 @@ fn comes_back_split(is_stopped: bool) {
         if is_stopped {
             cluster.terminate(id);
         }
-        assert_eq!(second.import(&cluster, id).0, 0);
+        let (code, said) = second.import(&cluster, id);
+        assert_eq!(code, 0, "{said}");
     }
     assert_eq!([1, 2].map(|id| lowest(cluster.home(id))), [1, 1]);
 }

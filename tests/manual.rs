@@ -357,7 +357,10 @@ fn chains_are_added_to_a_cluster_that_runs() {
     }
     let begin = |machines: &mut Machines| {
         COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
-        machines.run("10.0.0.11", "cosigner begin --home /var/lib/cosigner --state-height 500");
+        machines.run(
+            "10.0.0.11",
+            "cosigner begin --home /var/lib/cosigner --chain-id {chain} --state-height 500",
+        );
         approve_begin(machines);
         COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));
     };

@@ -14,7 +14,7 @@ use crate::home::{Home, consensus_keys};
 use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest};
 use crate::ops::{Comparison, get_from};
 use crate::types::{ChainId, Height, HostPort, Hrs, PublicKey, members_and_verb};
-use crate::watermark::{Mark, Record, highest, peek};
+use crate::watermark::{Mark, Record, highest};
 
 /// How to do without a file that is refused.
 const OTHERWISE: &str =
@@ -42,7 +42,7 @@ Exit codes: 0 approved; 1 no node runs; 2 the chain does not wait, or a file is 
     group = clap::ArgGroup::new("state").required(true)
 )]
 pub(super) struct Args {
-    /// The chain; may be left out if only one waits
+    /// The chain; may be left out if the home has only one
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
     /// A state file of the old signer, copied after it has stopped, or - for standard input; of several the highest counts
@@ -82,15 +82,10 @@ impl Args {
     }
 }
 
-/// The chain that was named; else the only one that waits, or that there is.
+/// The chain that was named, or the only one: a state that is meant for one chain never begins another.
 fn waiting_key(home: &Home, named: Option<&ChainId>) -> Result<(ChainId, PublicKey), Failure> {
     let keys = consensus_keys(home)?;
-    let waits = |(chain, key): &(&ChainId, &PublicKey)| {
-        let stored = peek(&home.watermarks(), chain, &key.id());
-        keys.len() == 1 || stored.is_ok_and(|it| it.record.elsewhere().is_some())
-    };
-    let waiting: Vec<&ChainId> = keys.iter().filter(waits).map(|(chain, _)| chain).collect();
-    let only = waiting.first().copied().filter(|_| waiting.len() == 1);
+    let only = keys.keys().next().filter(|_| keys.len() == 1);
     let chain = named.or(only).ok_or_else(|| which_chain(keys.keys()))?;
     let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
     Ok((chain.clone(), key.clone()))
@@ -152,10 +147,14 @@ pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> 
 
 fn approve(home: &Home, chain: ChainId, last: LastSigned, yes: bool) -> Result<(), Failure> {
     match is_floor(last.hrs) {
-        true => note(format_args!("  everything above height {} may be signed", last.hrs.height)),
-        false => {
-            note(format_args!("  everything after {} (height/round/step) may be signed", last.hrs))
-        }
+        true => note(format_args!(
+            "  chain {chain}: everything above height {} may be signed",
+            last.hrs.height
+        )),
+        false => note(format_args!(
+            "  chain {chain}: everything after {} (height/round/step) may be signed",
+            last.hrs
+        )),
     }
     if !yes
         && !is_confirmed(
@@ -181,8 +180,19 @@ fn approve(home: &Home, chain: ChainId, last: LastSigned, yes: bool) -> Result<(
     })
 }
 
-/// Takes back the approval of a state. Returns whether there was one.
-pub(super) fn withdraw(home: &Home) -> Result<bool, Failure> {
-    let reply = ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))?;
-    Ok(reply == ControlReply::Changed { changed: true })
+/// What has become of this member's approval of a state.
+pub(super) enum Withdrawn {
+    Yes,
+    /// This chain has begun with it.
+    TooLate(ChainId),
+    /// There was none.
+    Nothing,
+}
+
+pub(super) fn withdraw(home: &Home) -> Result<Withdrawn, Failure> {
+    Ok(match ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))? {
+        ControlReply::Changed { changed: true } => Withdrawn::Yes,
+        ControlReply::Beginning(begun) => Withdrawn::TooLate(begun.chain),
+        _ => Withdrawn::Nothing,
+    })
 }

@@ -53,7 +53,14 @@ impl<'h> RunningMember<'h> {
             Some(tables) => shard.with(Brought { tables: tables.to_owned(), last }),
             None => shard,
         };
-        let after_failure = "The cosigners sign nothing with this key meanwhile; run the same command again when that is solved";
+        let after_failure = match key.first.is_some_and(Record::awaits_begin) {
+            true => {
+                "The cosigners sign nothing with this key before `cosigner begin`; run the same command again when that is solved"
+            }
+            false => {
+                "The cosigners may begin to sign with this key at any time: keep its old signer stopped, and run the same command again when that is solved"
+            }
+        };
         let made = follow(self.home, &ControlRequest::AdoptShard(shard), after_failure)?.pop();
         if made.is_some() && key.first.is_some_and(Record::awaits_begin) {
             note(format_args!(

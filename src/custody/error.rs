@@ -53,6 +53,12 @@ pub enum CustodyError {
     /// Only a member with the present shares can lead.
     #[error("this member has former shares of the key: run the command on {}", name_members(.0))]
     Outdated(Vec<MemberId>),
+    #[error(
+        "the shares of generation {0} are from before the holders of the key changed: cluster.toml and keys/ have gone back on these \
+         members, and no new shares are made of them. Put a later backup of both back. Without one, the members of the present list \
+         replace these: `cosigner propose --replace`"
+    )]
+    Over(u32),
     #[error("{needed} members with a share of the key are needed, and only {} one", members_and_verb(.holders, "has", "have"))]
     TooFew {
         needed: u16,

@@ -247,6 +247,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
             return Err(CustodyError::Implausible);
         }
         self.check_agreed(&local, &chain, proposal)?;
+        local.check_not_over(&chain, proposal)?;
         let is_dealer = |dealers: &BTreeMap<MemberId, Bytes>| dealers.contains_key(&self.me);
         let share = match proposal.dealers.as_ref().is_some_and(is_dealer) {
             true => Some(self.share_to_deal(&chain, proposal).await?),
@@ -579,6 +580,19 @@ impl<P: Peers, V: Vault> Member<P, V> {
 }
 
 impl Local {
+    /// I1: shares that are over are not renewed. The new ones would be above `lowest`, and sign beside those of the present holders.
+    fn check_not_over(&self, chain: &ChainId, proposal: &Proposal) -> Result<(), CustodyError> {
+        let is_dealt = |key: &&ClusterKey| {
+            let mut dealers = proposal.dealers.iter().flatten();
+            dealers.any(|(dealer, share)| key.verifying_shares.get(dealer) == Some(&share.0))
+        };
+        let mut dealt = self.held.values().chain(self.cluster.keys().get(chain)).filter(is_dealt);
+        match dealt.find(|key| key.generation < self.lowest) {
+            Some(key) => Err(CustodyError::Over(key.generation)),
+            None => Ok(()),
+        }
+    }
+
     /// A key that is new here is for all that hold shares.
     fn check_for_all(&self, holders: &Holders) -> Result<(), CustodyError> {
         let is_all = holders.members == self.cluster.signers();

@@ -54,6 +54,8 @@ struct Kept {
     is_idle: bool,
     /// Its disk may have gone back.
     is_unproven: bool,
+    /// Its watermark says that earlier generations are over.
+    lowest: u32,
     /// Where the watermark of a key begins that has signed elsewhere.
     begins_above: Option<Past>,
 }
@@ -135,6 +137,7 @@ impl World {
                 is_settled: true,
                 is_idle: false,
                 is_unproven: false,
+                lowest: 0,
                 begins_above: None,
             };
             (*me, Arc::new(Mutex::new(kept)))
@@ -329,7 +332,7 @@ impl Vault for Disk {
             held: kept.held.iter().map(|(held, (key, _))| (*held, key.clone())).collect(),
             is_settled: kept.is_settled,
             is_proven: !kept.is_unproven,
-            lowest: 0,
+            lowest: kept.lowest,
             serves: !kept.is_idle,
         })
     }
@@ -780,6 +783,33 @@ async fn nobody_goes_back_to_earlier_shares() {
     assert_eq!(world.process(id(1)).answer(id(1), call(generation)).await, CallReply::Done);
     let former = *world.disks[&id(1)].lock().unwrap().held.keys().next().unwrap();
     is_refused(world.process(id(1)).answer(id(2), call(former)).await, "has later shares already");
+}
+
+#[tokio::test]
+async fn shares_that_are_over_are_not_renewed_whoever_knows_it() {
+    for knows in [1, 2, 3] {
+        let world = World::new(Some(2), 3, 1);
+        let key = world.key();
+        world.disks[&id(knows)].lock().unwrap().lowest = 3;
+        let refused = world.process(id(1)).renew(&chain(), &Wish::default(), &quiet).await;
+        assert_eq!(refused, Err(CustodyError::Over(1)));
+
+        // Whoever leads may not care. Member 3 only receives.
+        let dealer = |member| (id(member), Bytes(key.verifying_shares[&id(member)].clone()));
+        let proposal = Proposal {
+            run: Bytes(vec![1; 16]),
+            chain: chain(),
+            holders: ids(&[1, 2, 3]),
+            threshold: 2,
+            generation: 4,
+            list: members(3).hash_beside(&chain()),
+            dealers: Some([1, 2].map(dealer).into()),
+            is_bls: false,
+            shards: None,
+        };
+        let reply = world.process(id(knows)).answer(id(1), Call::Deal(proposal)).await;
+        assert_eq!(reply, CallReply::Refused(CustodyError::Over(1).to_string()));
+    }
 }
 
 #[tokio::test]

@@ -231,9 +231,9 @@ impl KeyShares<'_> {
     /// shares from before would not count as former ones, and could sign beside the new ones.
     fn check_return(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
         let last = self.keystore.last_in_force(&key.chain, &key.public_key).map_err(text)?;
-        // Of a key that was whole there is no share, only its watermark.
+        // Of a key that was whole there is no share, only its watermark. If that still waits, `begin` would lift it for older lists, too.
         let stored = recorded(self.home, &key.chain, &key.public_key.id())?;
-        let is_out = |Stored { record, .. }| record.elsewhere().is_some() && !record.awaits_begin();
+        let is_out = |Stored { record, .. }| record.elsewhere().is_some();
         let has_left = last.is_some() || (key.threshold.is_none() && stored.is_some_and(is_out));
         if !has_left || (cluster.name().is_none() && last <= Some(key.generation)) {
             return Ok(());

@@ -173,9 +173,7 @@ impl Keystore {
     /// Only the share of the generation in `cluster` remains, and later ones of the same key.
     pub fn forget_earlier(&self, cluster: &Cluster, chain: &ChainId) -> Result<(), KeystoreError> {
         let present = self.held(cluster, chain)?;
-        let sealed = super::sealed(self.me(), cluster, chain, &present.share)?;
-        let mut batch =
-            self.records.put(Batch::new(), SHARES, chain.as_str().as_bytes(), &sealed)?;
+        let mut batch = self.put_present(cluster, chain, &present.share)?;
         for held in self.all_generations(chain)? {
             let is_former =
                 (held.key.generation, held.setup) <= (present.generation, present.key_hash);

@@ -133,6 +133,18 @@ fn the_share_of_a_key_that_was_replaced_serves_again_with_the_list_that_names_it
 }
 
 #[test]
+fn a_key_that_enters_while_the_node_runs_keeps_the_share_of_the_one_before() {
+    let kept = keystore();
+    let rotated = ClusterKey { public_key: PublicKey::ed25519([8; 32]), ..key() };
+    let (without, next) =
+        (cluster().without_key(&chain()), Cluster::new(2, members(), vec![rotated]).unwrap());
+    kept.store.hold(&without, &next, &chain(), &share(2)).unwrap();
+    kept.store.forget_earlier(&next, &chain()).unwrap();
+    kept.store.keys(&next, [&chain()]).unwrap();
+    assert_eq!(kept.store.last_in_force(&chain(), &key().public_key).unwrap(), Some(1));
+}
+
+#[test]
 fn shares_of_another_key_are_never_held() {
     let kept = keystore();
     let other = |chain: ChainId| ClusterKey {

@@ -257,12 +257,23 @@ impl BeginKeeper {
         Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))
     }
 
-    /// Takes back what has not been carried out.
+    /// Takes back what has not been carried out. If all has, names a chain that has begun.
     async fn withdraw(&self) -> ControlReply {
         let mut approved = self.approved.lock().await;
         let (before, chains) = (approved.len(), self.chains().await.unwrap_or_default());
         approved.retain(|chain, _| chains.get(chain).is_some_and(|own| !waits(own)));
-        ControlReply::Changed { changed: approved.len() < before }
+        match approved.iter().next().filter(|_| approved.len() == before) {
+            Some((chain, Approved { last, .. })) => {
+                let (by, needed) = (vec![self.me], chains.get(chain).map_or(0, needed));
+                ControlReply::Beginning(Beginning {
+                    chain: chain.clone(),
+                    last: last.clone(),
+                    by,
+                    needed,
+                })
+            }
+            None => ControlReply::Changed { changed: approved.len() < before },
+        }
     }
 
     /// The chains of this node, if its disk is proven to be current (I8).

@@ -4,6 +4,7 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use super::{ask, members};
+use crate::cli::begin::Withdrawn;
 use crate::cli::{Failure, begin, note, print};
 use crate::custody::{Change, Machine, Role};
 use crate::home::{Home, KnownMembers};
@@ -48,17 +49,7 @@ pub(super) struct Answers {
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let known = members(home)?;
     if args.withdraw {
-        if begin::withdraw(home)? {
-            return print(
-                "withdrawn: the key goes on waiting, unless enough other members approve\n",
-            );
-        }
-        return print(match ask(home, ChangeRequest::Withdraw)? {
-            ControlReply::Changed { changed: true } => {
-                "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it\n"
-            }
-            _ => "nothing was approved here\n",
-        });
+        return withdraw(home);
     }
     if args.answers.number.is_empty() && begin::approve_proposed(home, args.answers.yes)? {
         return Ok(());
@@ -68,6 +59,22 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     };
     note(format_args!("{} approved this change:", members_and_verb(&by, "has", "have")));
     approve(home, &known, change, &args.answers)
+}
+
+fn withdraw(home: &Home) -> Result<(), Failure> {
+    let state = begin::withdraw(home)?;
+    if matches!(state, Withdrawn::Yes) {
+        return print("withdrawn: the key goes on waiting, unless enough other members approve\n");
+    }
+    match (ask(home, ChangeRequest::Withdraw)?, state) {
+        (ControlReply::Changed { changed: true }, _) => print(
+            "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it\n",
+        ),
+        (_, Withdrawn::TooLate(chain)) => Err(Failure::refused(format!(
+            "too late: chain {chain} has begun, and the cosigners sign. Do not start its old signer again"
+        ))),
+        _ => print("nothing was approved here\n"),
+    }
 }
 
 /// Shows a change, asks the operator, and gives his approval to the node.

@@ -378,6 +378,9 @@ fn dealers(
     if all.local.in_force != Some(present) {
         return Err(CustodyError::Outdated(holders));
     }
+    if all.holdings.values().any(|it| present.number < it.lowest) {
+        return Err(CustodyError::Over(present.number));
+    }
     let needed = listed.threshold.map_or(0, Threshold::t);
     if holders.len() < usize::from(needed) {
         return Err(CustodyError::TooFew { needed, holders });

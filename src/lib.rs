@@ -16,8 +16,9 @@
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 
 pub mod privval;
+pub mod watermark;
 #[doc(inline)]
-pub use cosigner_core::{frost, types, watermark};
+pub use cosigner_core::{frost, types};
 
 #[doc(hidden)]
 pub use cosigner_core::{access, bls, fs, key_share};

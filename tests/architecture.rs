@@ -20,7 +20,7 @@ struct Module {
 }
 
 /// `core/src/`.
-const CORE: [Module; 13] = [
+const CORE: [Module; 15] = [
     Module {
         name: "types",
         holds: "chain id, height, round, step and their order, members, threshold (2t ≤ n cannot be made), incarnation",
@@ -43,23 +43,33 @@ const CORE: [Module; 13] = [
     },
     Module {
         name: "frost",
-        holds: "RFC 9591 for Ed25519, pure: nonces, shares, aggregate; dealing",
+        holds: "RFC 9591 for Ed25519, pure: nonces, shares, aggregate; dealing, in any group",
         uses: &["types"],
     },
     Module {
+        name: "bls",
+        holds: "a share of a BLS12-381 signature, and their sum; pure",
+        uses: &["types", "frost"],
+    },
+    Module {
+        name: "key_share",
+        holds: "a share of a key of either kind: splitting, putting together",
+        uses: &["types", "frost", "bls"],
+    },
+    Module {
         name: "watermark",
-        holds: "the double-sign rule, pure; the two-slot file; the boot record; state files of other programs, in and out",
+        holds: "the double-sign rule, pure; the two-slot file; the boot record",
         uses: &["access", "fs", "types", "privval"],
     },
     Module {
         name: "protocol",
         holds: "what a coordinator asks of a member, and the answers",
-        uses: &["types", "privval", "frost", "watermark"],
+        uses: &["types", "privval", "frost", "bls", "watermark"],
     },
     Module {
         name: "key",
         holds: "a chain's key as one member holds it",
-        uses: &["types", "privval", "frost"],
+        uses: &["types", "privval", "frost", "bls", "key_share"],
     },
     Module {
         name: "verified",
@@ -83,6 +93,7 @@ const CORE: [Module; 13] = [
             "types",
             "privval",
             "frost",
+            "bls",
             "watermark",
             "protocol",
             "key",
@@ -99,13 +110,14 @@ const CORE: [Module; 13] = [
 ];
 
 /// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
-const PROGRAM: [Module; 20] = [
+const PROGRAM: [Module; 21] = [
     Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
     Module {
         name: "privval",
         holds: "the transports of a validator's messages: framing, SecretConnection, noise",
         uses: &[],
     },
+    Module { name: "watermark", holds: "state files of other programs, in and out", uses: &[] },
     Module {
         name: "store",
         holds: "sled, and writes that are durable when they return",
@@ -231,7 +243,8 @@ const PROGRAM: [Module; 20] = [
 const CRATES: [(&str, &[Module]); 2] = [("core/src/", &CORE), ("src/", &PROGRAM)];
 
 /// The core, and what the program passes on of it under its own name.
-const PASSED_ON: [&str; 6] = ["types", "access", "fs", "privval", "frost", "watermark"];
+const PASSED_ON: [&str; 8] =
+    ["types", "access", "fs", "privval", "frost", "bls", "key_share", "watermark"];
 
 /// What the core must not need, not even through another package.
 const NOT_IN_THE_CORE: [&str; 8] =

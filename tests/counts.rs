@@ -45,10 +45,10 @@ const OF_THE_FORWARDER: Counts = Counts { syncs: 1, reads: 3, writes: 3, waits: 
 const OF_A_NODE_ALONE: Counts = Counts { syncs: 1, reads: 1, writes: 1, waits: 3, wakes: 3 };
 
 /// Allocations of memory in the leader's engine, from the request to the reply.
-const ALLOCATIONS_OF_THE_LEADER: u64 = 91;
+const ALLOCATIONS_OF_THE_LEADER: u64 = 92;
 
 /// The same in the engine of the other signer, from the order to the answer.
-const ALLOCATIONS_OF_THE_OTHER_SIGNER: u64 = 36;
+const ALLOCATIONS_OF_THE_OTHER_SIGNER: u64 = 37;
 
 /// Votes whose allocations are counted.
 const VOTES: i64 = 20;

@@ -295,7 +295,8 @@ fn comes_back_split(is_stopped: bool) {
             cluster.terminate(id);
         }
         let (code, said) = second.import(&cluster, id);
-        assert_eq!(code, 0, "{said}");
+        // Until its own import, member 2 remembers the whole key that it was given.
+        assert!(code == 0 || (id == 1 && said.contains("Import the right one there")), "{said}");
     }
     assert_eq!([1, 2].map(|id| lowest(cluster.home(id))), [1, 1]);
 }

@@ -359,7 +359,7 @@ fn chains_are_added_to_a_cluster_that_runs() {
         COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
         machines.run(
             "10.0.0.11",
-            "cosigner begin --home /var/lib/cosigner --chain-id {chain} --state-height 500",
+            "cosigner begin --home /var/lib/cosigner --chain-id osmosis-1 --state-height 500",
         );
         approve_begin(machines);
         COSIGNERS.iter().for_each(|machine| machines.wait_ready(machine));

@@ -12,12 +12,10 @@ mod boot_record_tests;
 mod create;
 mod denial;
 mod disk;
-mod export;
 mod fault;
 mod file;
 #[cfg(test)]
 mod file_tests;
-mod import;
 mod inspect;
 mod merge;
 mod observed_height;
@@ -37,13 +35,11 @@ pub use boot_record::{
 };
 pub use denial::Denial;
 pub use disk::{FileDisk, SlotDisk};
-pub use export::to_cometbft_state;
 pub use fault::{Fault, FileError};
 pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};
-pub use import::{Dialect, ImportError, Verify, highest, read_state};
 pub use inspect::{list, peek};
-pub use merge::{Told, has_unconfirmed_limit, merge, merge_records};
+pub use merge::{Told, has_unconfirmed_limit, highest, merge, merge_records};
 pub use observed_height::ObservedHeight;
 pub use rule::{Decision, Elsewhere, JumpLimit, MAX_CREDIT, Mark, Record, decide};
 pub use slot::{SLOT_BYTES, Stored, file_name};

@@ -293,7 +293,7 @@ mod tests {
         let other = format!("{}\"\nalgorithm = \"secp256k1", BASE64.encode([2; 33]));
         let refused = refusal(&text.replace(&key, &other));
         assert!(
-            refused.contains("is secp256k1") && refused.contains("only Ed25519 keys"),
+            refused.contains("is secp256k1") && refused.contains("only Ed25519 and BLS12-381 keys"),
             "{refused}"
         );
         assert!(refused.contains("`cosigner init`"), "{refused}");

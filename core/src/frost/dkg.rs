@@ -245,7 +245,7 @@ impl<C: Curve> PlanIn<C> {
     }
 }
 
-impl Plan {
+impl PlanIn<Ed25519> {
     /// [`Self::of_key`] for a key that is decoded.
     ///
     /// # Errors

@@ -153,7 +153,7 @@ pub fn merge<'m>(
 ) -> Option<Record> {
     let own_mark = own.and_then(Record::mark);
     let marks: Vec<&Mark> = own_mark.into_iter().chain(told.into_iter().flatten()).collect();
-    let Some(mark) = highest(&marks) else {
+    let Some(mark) = highest_by(marks.into_iter().cloned(), agree) else {
         return own.is_none().then(|| Record::never_signed(now));
     };
     if own_mark == Some(&mark) {
@@ -165,16 +165,18 @@ pub fn merge<'m>(
     Some(record.with_elsewhere(own.and_then(Record::elsewhere)))
 }
 
-/// Returns the highest mark. Its content is kept only if all marks at that height, round and step
-/// agree on it.
-fn highest(marks: &[&Mark]) -> Option<Mark> {
-    let hrs = marks.iter().map(|mark| mark.hrs()).max()?;
-    let mut there = marks.iter().filter(|mark| mark.hrs() == hrs);
-    let first = there.next()?;
-    Some(if there.all(|other| agree(first, other)) {
-        (*first).clone()
-    } else {
-        Mark::bytes_unknown(hrs)
+/// Returns the highest of several marks. At an equal height, round and step the content is kept
+/// only if all of them agree on it (I1).
+#[must_use]
+pub fn highest(marks: impl IntoIterator<Item = Option<Mark>>) -> Option<Mark> {
+    highest_by(marks.into_iter().flatten(), |one, other| one.fields() == other.fields())
+}
+
+fn highest_by(marks: impl Iterator<Item = Mark>, agree: fn(&Mark, &Mark) -> bool) -> Option<Mark> {
+    marks.reduce(|one, other| match one.hrs().cmp(&other.hrs()) {
+        std::cmp::Ordering::Less => other,
+        std::cmp::Ordering::Equal if !agree(&one, &other) => Mark::bytes_unknown(one.hrs()),
+        std::cmp::Ordering::Equal | std::cmp::Ordering::Greater => one,
     })
 }
 

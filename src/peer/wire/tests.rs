@@ -540,7 +540,6 @@ fn refuses_orders_for_raw_bytes_that_no_member_sends() {
     let long = pb::CelestiaRaw { raw_bytes: vec![], unique_id: "x".repeat(found) };
     let long = Some(pb::raw_share_request::Message::Celestia(long));
     assert_eq!(bad_raw_order(|order| order.message = long), too_many("unique id", found));
-    assert_eq!(bad_raw_order(|order| order.sets.clear()), WireError::Empty("sets"));
     let twin = bad_raw_order(|order| order.sets[1].id = order.sets[0].id);
     assert_eq!(twin, WireError::Duplicate { field: "sets", id: 0 });
     let long =

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use getrandom::SysRng;
 
-use super::{Dealt, DealtIn};
+use super::DealtIn;
 use crate::frost::error::DealError;
-use crate::frost::{Curve, FrostError, HedgeSecret, SigningPackage, VerifyingKey, commit, sign};
+use crate::frost::{
+    Curve, Ed25519, FrostError, HedgeSecret, SigningPackage, VerifyingKey, commit, sign,
+};
 use crate::types::MemberId;
 
 /// Signed by every set and thrown away. No sign bytes of a chain look like it: it is not as long as
@@ -14,7 +16,7 @@ use crate::types::MemberId;
 /// exist.
 pub(crate) const TEST_MESSAGE: &[u8] = b"\x07cosigner: trying out freshly split shares";
 
-impl Dealt {
+impl DealtIn<Ed25519> {
     /// Makes one signature with each set of t members, with nonces of its own from the system's
     /// generator, and verifies it strictly. `progress` gets (done, all) before the first set and
     /// after each: at most 6435 sets, of 8 among 15, a few seconds.

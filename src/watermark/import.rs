@@ -15,7 +15,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
 
-use super::rule::Mark;
+use super::Mark;
 use crate::privval::{CanonicalError, parse_sign_bytes};
 use crate::types::{ChainId, Height, Hrs, HrsError, Round, Step};
 
@@ -149,18 +149,6 @@ fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, I
         let of_another = !quotes && serde_json::from_str::<QuotedRound>(json).is_ok();
         let source = if of_another { serde_json::Error::custom(OF_ANOTHER) } else { source };
         ImportError::Json { dialect, source }
-    })
-}
-
-/// Returns the highest of several marks. At an equal height, round and step the content is kept
-/// only if all of them agree on it (I1).
-#[must_use]
-pub fn highest(marks: impl IntoIterator<Item = Option<Mark>>) -> Option<Mark> {
-    marks.into_iter().flatten().reduce(|one, other| match one.hrs().cmp(&other.hrs()) {
-        std::cmp::Ordering::Less => other,
-        std::cmp::Ordering::Greater => one,
-        std::cmp::Ordering::Equal if one.fields() == other.fields() => one,
-        std::cmp::Ordering::Equal => Mark::bytes_unknown(one.hrs()),
     })
 }
 

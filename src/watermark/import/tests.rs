@@ -5,7 +5,7 @@ use super::*;
 use crate::privval::{Fields, sign_bytes};
 use crate::types::UnixMillis;
 use crate::watermark::Record;
-use crate::watermark::{MAX_CREDIT, to_cometbft_state};
+use crate::watermark::{MAX_CREDIT, highest, to_cometbft_state};
 
 const NOW: UnixMillis = UnixMillis(1_704_164_645_000);
 /// Whatever [`of_our_key`] takes for a signature of the home's key, and for one of another.

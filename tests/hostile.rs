@@ -63,6 +63,14 @@ fn messages_that_make_no_sense_harm_nobody_in_a_cluster() {
 
 #[test]
 #[ignore = "needs minutes; see scripts/test --help"]
+fn messages_that_make_no_sense_and_floods_harm_nobody_with_a_bls_key() {
+    let bls = || cluster().algorithm(cosigner::types::Algorithm::Bls12381);
+    survives_messages(bls(), false);
+    survives_floods(bls());
+}
+
+#[test]
+#[ignore = "needs minutes; see scripts/test --help"]
 fn messages_that_make_no_sense_harm_nobody_on_a_unix_socket() {
     survives_messages(alone(), true);
 }

@@ -14,6 +14,7 @@ mod another_signer;
 mod awskms_backend;
 mod begin;
 mod beside;
+mod bls;
 mod changes;
 mod chaos;
 mod cluster_conflicts;

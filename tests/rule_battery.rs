@@ -129,6 +129,18 @@ fn shares_pass() {
 }
 
 #[test]
+fn shares_of_a_bls_key_pass() {
+    passes(Shape::new(2, 3).algorithm(Algorithm::Bls12381));
+}
+
+#[test]
+fn a_bls_key_file_passes_alone_and_in_a_cluster() {
+    [1, 3]
+        .into_iter()
+        .for_each(|members| passes(Shape::file(members).algorithm(Algorithm::Bls12381)));
+}
+
+#[test]
 fn a_key_file_passes_alone() {
     passes(Shape::file(1));
 }

@@ -1,5 +1,7 @@
 //! What a vote takes while all is well.
 
+use cosigner::types::Algorithm;
+
 use crate::row::Goal;
 use crate::run::Run;
 use crate::site::{Site, most_memory};
@@ -41,6 +43,22 @@ pub(crate) fn shares(run: &mut Run) {
         let row = votes.row(format!("{threshold}-of-{members}, validator at the leader"));
         run.add(row.figure("p50 / p50 of 2-of-3", ratio, "", Goal::AtMost(most)));
     }
+}
+
+/// Shares of a BLS12-381 key, beside those of an Ed25519 one.
+pub(crate) fn bls(run: &mut Run) {
+    let [usual, bls] = [Algorithm::Ed25519, Algorithm::Bls12381].map(|algorithm| {
+        let mut site = Site::start(Shape::new(2, 3).algorithm(algorithm));
+        let leader = site.leader();
+        site.warm_votes(leader, run.heights)
+    });
+    let ratio = bls.percentile(50) / usual.percentile(50);
+    run.add(bls.row("2-of-3, BLS12-381").figure(
+        "p50 / p50 of Ed25519",
+        ratio,
+        "",
+        Goal::AtMost(3.0),
+    ));
 }
 
 /// A whole key in a file.

@@ -94,6 +94,7 @@ struct Group {
 const GROUPS: &[Group] = &[
     Group { name: "disk alone", measure: disk::measure },
     Group { name: "shares", measure: healthy::shares },
+    Group { name: "bls", measure: healthy::bls },
     Group { name: "key file", measure: healthy::files },
     Group { name: "far apart", measure: far::measure },
     Group { name: "trouble: dead", measure: |run| members::measure(run, Trouble::Dead) },

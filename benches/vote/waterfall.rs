@@ -37,6 +37,7 @@ struct Timed {
 pub(crate) fn measure(run: &mut Run) {
     let shapes = [
         ("2-of-3", Shape::new(2, 3)),
+        ("2-of-3, BLS12-381", Shape::new(2, 3).algorithm(cosigner::types::Algorithm::Bls12381)),
         ("a key file alone", Shape::file(1)),
         ("3 members around a key file", Shape::file(3)),
     ];

@@ -84,8 +84,15 @@ impl Comet {
     pub fn init_of(version: &str, vote_extensions: bool) -> Self {
         let binary = build(version);
         let directory = tempfile::Builder::new().prefix("cometbft-test.").tempdir().unwrap();
-        let done =
-            Command::new(&binary).arg("init").arg("--home").arg(directory.path()).output().unwrap();
+        let key_type: &[&str] =
+            if version.ends_with("+bls") { &["--key-type", "bls12_381"] } else { &[] };
+        let done = Command::new(&binary)
+            .arg("init")
+            .args(key_type)
+            .arg("--home")
+            .arg(directory.path())
+            .output()
+            .unwrap();
         assert!(done.status.success(), "cometbft init: {}", String::from_utf8_lossy(&done.stderr));
         let rpc = SocketAddr::from(([127, 0, 0, 1], ports::free()));
         edit_genesis(&directory.path().join("config/genesis.json"), vote_extensions);
@@ -307,6 +314,26 @@ impl Comet {
             })
             .collect()
     }
+
+    /// The heights up to `last` whose commits lack the precommit of this validator.
+    pub fn missed(&self, public_key: &PublicKey, last: i64) -> Vec<i64> {
+        let address = hex::encode_upper(public_key.address());
+        let is_missed = |height: &i64| {
+            let path = format!("/block?height={}", height + 1);
+            let block = wait::some(PATIENCE, || path.clone(), || self.rpc(&path));
+            let mut all = block["block"]["last_commit"]["signatures"].as_array().unwrap().iter();
+            !all.any(|it| it["validator_address"] == address && number(&it["block_id_flag"]) == 2)
+        };
+        (1..=last).filter(is_missed).collect()
+    }
+
+    /// The node waits so long for late precommits.
+    pub fn set_timeout_commit(&self, time: &str) {
+        let path = self.home().join("config/config.toml");
+        let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
+        config["consensus"]["timeout_commit"] = time.into();
+        fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
+    }
 }
 
 impl Drop for Comet {
@@ -339,6 +366,9 @@ fn edit_genesis(path: &Path, vote_extensions: bool) {
         let place = if parameters.contains_key("feature") { "feature" } else { "abci" };
         let section = parameters.get_mut(place).expect("a version that knows vote extensions");
         section["vote_extensions_enable_height"] = json!("1");
+    }
+    if genesis["validators"][0]["pub_key"]["type"] == "cometbft/PubKeyBls12_381" {
+        genesis["consensus_params"]["validator"]["pub_key_types"] = json!(["bls12_381"]);
     }
     fs::write(path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
 }

@@ -90,6 +90,8 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
         finding.contains("holds the key") && finding.contains("run `cosigner begin`"),
         "{finding}"
     );
+    let (_, said) = run(it.cluster.home(1), &["doctor"], "");
+    assert!(said.contains("its key waits for `cosigner begin`"), "{said}");
     let never = it.cluster.directory().join("never.json");
     fs::write(&never, r#"{"height":"0","round":0,"step":0}"#).unwrap();
     let (code, said) =

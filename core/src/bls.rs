@@ -3,7 +3,7 @@
 //! A member's share of a signature is an ordinary signature with its share of the key. Any t of them, weighted, add up to the one
 //! signature that there is. So there is one round and no nonce, and a wrong share shows against the member's public share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bls12_381::{G1Affine, G1Projective, Scalar};
 use blst::MultiPoint as _;
@@ -42,20 +42,8 @@ impl Shares {
         SignatureShare(self.own.sign(message))
     }
 
-    /// The members whose shares are not those of the message.
-    pub(crate) fn culprits(
-        &self,
-        message: &[u8],
-        shares: &BTreeMap<MemberId, SignatureShare>,
-    ) -> BTreeSet<MemberId> {
-        let is_right = |member, share: &SignatureShare| {
-            self.public.get(member).is_some_and(|key| key.accepts(message, &share.0))
-        };
-        shares
-            .iter()
-            .filter(|(member, share)| !is_right(*member, share))
-            .map(|(member, _)| *member)
-            .collect()
+    pub(crate) fn accepts(&self, member: MemberId, message: &[u8], share: &SignatureShare) -> bool {
+        self.public.get(&member).is_some_and(|key| key.accepts(message, &share.0))
     }
 }
 

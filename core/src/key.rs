@@ -241,14 +241,9 @@ impl ChainKey {
         Ok(Signature::new(Algorithm::Ed25519, aggregate))
     }
 
-    /// The members whose shares of a BLS signature are not those of this message: all, if the key is of another kind.
-    pub fn culprits(
-        &self,
-        message: &[u8],
-        shares: &BTreeMap<MemberId, SignatureShare>,
-    ) -> BTreeSet<MemberId> {
-        self.bls()
-            .map_or_else(|| shares.keys().copied().collect(), |bls| bls.culprits(message, shares))
+    /// Whether this is a member's share of the BLS signature of a message.
+    pub fn accepts_share(&self, member: MemberId, message: &[u8], share: &SignatureShare) -> bool {
+        self.bls().is_some_and(|shares| shares.accepts(member, message, share))
     }
 
     pub(crate) fn split(&self) -> Result<&Split, FrostError> {

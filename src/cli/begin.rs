@@ -103,7 +103,9 @@ fn check_blocks(
     let settings = home.settings(&Overrides::default())?;
     let set = settings.chains.iter().find(|it| it.id == *chain).and_then(|it| it.rpc.as_ref());
     let Some(rpc) = named.or(set) else {
-        note(format_args!("not compared with the chain's blocks: no RPC is known"));
+        note(format_args!(
+            "not compared with the chain's blocks on this member: no RPC is known here"
+        ));
         return Ok(());
     };
     let get = |path: &str| get_from(rpc, path).map(|(_, body)| body);

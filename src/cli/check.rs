@@ -273,6 +273,9 @@ fn watermark(loaded: &LoadedWatermark) -> String {
         }
         LoadedWatermark::Absent => (None, " (lost: a start asks the others)"),
     };
+    if record.is_some_and(Record::awaits_begin) {
+        return format!("to be given by `cosigner begin`{damage}");
+    }
     let ceiling = record.and_then(Record::ceiling).map(|at| format!(", ceiling {at}"));
     let words = super::state::words(record.and_then(Record::hrs));
     format!("{words}{damage}{}", ceiling.unwrap_or_default())

@@ -53,6 +53,17 @@ fn all_findings(view: &View) -> Vec<Finding> {
     for chain in &own.chains {
         findings.extend(chains::findings(view, own, chain));
     }
+    // Members that join or leave have no share for a while, and need nothing but the change itself.
+    if view.statuses().any(|status| status.change.is_some()) {
+        let lacks_share =
+            |it: &&mut Finding| ["no_key", "former_share", "member_unable"].contains(&&*it.word);
+        for finding in findings.iter_mut().filter(lacks_share) {
+            finding.remedy.insert_str(
+                0,
+                "wait for the change of members that is under way. If this outlasts it, ",
+            );
+        }
+    }
     findings.sort_by_key(|finding| std::cmp::Reverse(finding.level));
     findings.truncate(MOST_FINDINGS);
     findings

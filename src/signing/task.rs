@@ -172,15 +172,10 @@ impl Sum {
         self.summed(made, || Part::ALL.into_iter().filter_map(message).collect())
     }
 
-    fn shares_of(&self, part: usize) -> BTreeMap<MemberId, SignatureShare> {
-        self.shares
-            .iter()
-            .filter_map(|(member, shares)| Some((*member, *shares.get(part)?)))
-            .collect()
-    }
-
     fn of_part(&self, part: usize) -> Option<Signature> {
-        bls::sum(&self.shares_of(part))
+        let shares =
+            self.shares.iter().filter_map(|(member, shares)| Some((*member, *shares.get(part)?)));
+        bls::sum(&shares.collect())
     }
 
     /// Without a result, names the members that have not given the right share of each message, and no other.
@@ -192,14 +187,14 @@ impl Sum {
         let signers: Vec<MemberId> = self.shares.keys().copied().collect();
         let culprits = || {
             let messages = messages();
-            let miscounted =
-                self.shares.iter().filter(|(_, shares)| shares.len() != messages.len());
-            let wrong = messages
-                .iter()
-                .enumerate()
-                .flat_map(|(part, message)| self.key.culprits(message, &self.shares_of(part)));
-            let culprits: BTreeSet<MemberId> =
-                miscounted.map(|(member, _)| *member).chain(wrong).collect();
+            let are_right = |member: MemberId, shares: &[SignatureShare]| {
+                let is_right = |(message, share): (&Cow<'_, [u8]>, _)| {
+                    self.key.accepts_share(member, message, share)
+                };
+                shares.len() == messages.len() && messages.iter().zip(shares).all(is_right)
+            };
+            let wrong = self.shares.iter().filter(|(member, shares)| !are_right(**member, shares));
+            let culprits: BTreeSet<MemberId> = wrong.map(|(member, _)| *member).collect();
             // The member list does not fit its key. The same shares must not be added up again and again.
             if culprits.is_empty() { signers.iter().copied().collect() } else { culprits }
         };

@@ -1,5 +1,5 @@
 """The order of the day. scripts/day runs this in the hub's namespace, and ends all processes afterwards.
-Arguments: WORK COMETBFT [STEP...], or --check [STEP...] to check the names alone."""
+Arguments: WORK COMETBFT [STEP... | --changes], or --check and the last of these to check them alone."""
 
 import json
 import sys
@@ -7,6 +7,7 @@ import time
 from collections import namedtuple
 from pathlib import Path
 
+import changes
 from chains import Chain
 from machines import make_cluster
 from observer import observe
@@ -60,9 +61,13 @@ def play(work, cometbft, names):
     return report(day, phases, readings)
 
 if sys.argv[1] == "--check":
+    if "--changes" in sys.argv:
+        sys.exit("scripts/day: --changes takes no steps; see --help" if sys.argv[3:] else 0)
     unknown = [name for name in sys.argv[2:] if name not in STEPS]
     sys.exit(f"scripts/day: unknown argument {unknown[0]}; see --help" if unknown else 0)
 try:
+    if sys.argv[3:] == ["--changes"]:
+        sys.exit(changes.play(Path(sys.argv[1]), sys.argv[2]))
     sys.exit(play(Path(sys.argv[1]), sys.argv[2], sys.argv[3:] or list(STEPS)))
 except NO_ANSWER as error:
     print(f"scripts/day: {error}", file=sys.stderr)

@@ -29,11 +29,15 @@ class Chain:
         genesis, config = (self.homes[node] / "config" / name for name in ("genesis.json", "config.toml"))
         genesis.write_text(json.dumps({**json.loads(genesis.read_text()), "chain_id": self.id}))
         text = config.read_text().replace("tcp://127.0.0.1:26657", rpc)
-        text = text.replace("tcp://0.0.0.0:26656", f"tcp://{HUB}:{p2p_port}")
+        config.write_text(text.replace("tcp://0.0.0.0:26656", f"tcp://{HUB}:{p2p_port}"))
         # The other node decides a block alone. Our precommit gets into it only during `timeout_commit`.
-        settings = dict(timeout_commit="650ms", timeout_propose="1s", peer_gossip_sleep_duration="25ms",
-                        flush_throttle_timeout="10ms", proxy_app="kvstore", indexer="null", pex=False,
-                        persistent_peers=peers, priv_validator_laddr=signer, log_level="error")
+        self.set(node, timeout_commit="650ms", timeout_propose="1s", peer_gossip_sleep_duration="25ms",
+                 flush_throttle_timeout="10ms", proxy_app="kvstore", indexer="null", pex=False,
+                 persistent_peers=peers, priv_validator_laddr=signer, log_level="error")
+
+    def set(self, node, **settings):
+        config = self.homes[node] / "config/config.toml"
+        text = config.read_text()
         for name, value in settings.items():
             text = re.sub(rf"(?m)^{name} = .*", f"{name} = {json.dumps(value)}", text)
         config.write_text(text)

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::cluster::CHAIN;
 use super::process::{Process, tail};
-use super::{http, ports, wait};
+use super::{http, key, ports, wait};
 
 /// How long a node may take for anything that does not depend on a signer's failure.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -84,21 +84,25 @@ impl Comet {
     pub fn init_of(version: &str, vote_extensions: bool) -> Self {
         let binary = build(version);
         let directory = tempfile::Builder::new().prefix("cometbft-test.").tempdir().unwrap();
-        let key_type: &[&str] =
-            if version.ends_with("+bls") { &["--key-type", "bls12_381"] } else { &[] };
-        let done = Command::new(&binary)
-            .arg("init")
-            .args(key_type)
-            .arg("--home")
-            .arg(directory.path())
-            .output()
-            .unwrap();
+        let done =
+            Command::new(&binary).arg("init").arg("--home").arg(directory.path()).output().unwrap();
         assert!(done.status.success(), "cometbft init: {}", String::from_utf8_lossy(&done.stderr));
         let rpc = SocketAddr::from(([127, 0, 0, 1], ports::free()));
         edit_genesis(&directory.path().join("config/genesis.json"), vote_extensions);
         edit_config(&directory.path().join("config/config.toml"), rpc);
-        let version = version.to_owned();
-        Self { process: None, version, binary, rpc, directory: Some(directory) }
+        let node = Self {
+            process: None,
+            version: version.to_owned(),
+            binary,
+            rpc,
+            directory: Some(directory),
+        };
+        // Not every version has a flag for it.
+        if version.ends_with("+bls") {
+            fs::remove_file(node.key_file()).unwrap();
+            node.name_validator(&key::write_throwaway_of(Algorithm::Bls12381, &node.key_file()));
+        }
+        node
     }
 
     fn home(&self) -> &Path {
@@ -115,6 +119,12 @@ impl Comet {
 
     /// Makes this key the chain's only validator, instead of the node's own.
     pub fn set_validator(&self, public_key: &PublicKey) {
+        self.name_validator(public_key);
+        fs::remove_file(self.key_file()).unwrap();
+        fs::remove_file(self.state_file()).unwrap();
+    }
+
+    fn name_validator(&self, public_key: &PublicKey) {
         let path = self.home().join("config/genesis.json");
         let mut genesis: Value = serde_json::from_slice(&fs::read(&path).unwrap()).unwrap();
         let validator = &mut genesis["validators"][0];
@@ -130,8 +140,6 @@ impl Comet {
         });
         genesis["consensus_params"]["validator"]["pub_key_types"] = json!([algorithm.name()]);
         fs::write(&path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
-        fs::remove_file(self.home().join("config/priv_validator_key.json")).unwrap();
-        fs::remove_file(self.home().join("data/priv_validator_state.json")).unwrap();
     }
 
     /// Makes the nodes validators of one chain, each with the same power.
@@ -366,9 +374,6 @@ fn edit_genesis(path: &Path, vote_extensions: bool) {
         let place = if parameters.contains_key("feature") { "feature" } else { "abci" };
         let section = parameters.get_mut(place).expect("a version that knows vote extensions");
         section["vote_extensions_enable_height"] = json!("1");
-    }
-    if genesis["validators"][0]["pub_key"]["type"] == "cometbft/PubKeyBls12_381" {
-        genesis["consensus_params"]["validator"]["pub_key_types"] = json!(["bls12_381"]);
     }
     fs::write(path, serde_json::to_vec_pretty(&genesis).unwrap()).unwrap();
 }

@@ -1,5 +1,7 @@
 //! Shares of a BLS key sign what the whole key signs.
 
+use std::collections::BTreeSet;
+
 use getrandom::SysRng;
 use proptest::prelude::*;
 

@@ -2,11 +2,11 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IoSlice, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use rustix::fs::OFlags;
-use rustix::io::{ReadWriteFlags, pwritev2};
+use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 
 use super::fault::{Fault, FileError};
 use super::slot::SLOT_BYTES;
@@ -88,6 +88,11 @@ pub(super) fn read_whole(mut file: &File) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
+/// As durable, in two calls: for kernels and emulators that lack the one.
+fn write_then_sync(file: &File, bytes: &[u8], offset: u64) -> io::Result<()> {
+    file.write_all_at(bytes, offset).and_then(|()| file.sync_data())
+}
+
 impl SlotDisk for FileDisk {
     /// Syncs before reading: a process may have been killed before its last write was durable.
     fn read(&mut self) -> io::Result<Vec<u8>> {
@@ -99,8 +104,11 @@ impl SlotDisk for FileDisk {
     /// not used: on Linux it means `O_SYNC`, which also writes the file's times each time.)
     fn write_slot(&mut self, index: usize, slot: &[u8; SLOT_BYTES]) -> io::Result<()> {
         let offset = if index == 0 { 0 } else { SLOT_BYTES as u64 };
-        let written = pwritev2(&self.file, &[IoSlice::new(slot)], offset, ReadWriteFlags::DSYNC)?;
-        if written == SLOT_BYTES { Ok(()) } else { Err(io::ErrorKind::WriteZero.into()) }
+        match pwritev2(&self.file, &[IoSlice::new(slot)], offset, ReadWriteFlags::DSYNC) {
+            Ok(SLOT_BYTES) => Ok(()),
+            Err(Errno::NOSYS) => write_then_sync(&self.file, slot, offset),
+            other => Err(other.map_or_else(Into::into, |_| io::ErrorKind::WriteZero.into())),
+        }
     }
 
     fn is_in_place(&self) -> io::Result<bool> {
@@ -114,8 +122,6 @@ impl SlotDisk for FileDisk {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::FileExt as _;
-
     use super::*;
 
     #[test]
@@ -128,6 +134,16 @@ mod tests {
         };
         assert!(!at("gone").unwrap());
         assert_eq!(at("here/below").unwrap_err().kind(), io::ErrorKind::NotADirectory);
+    }
+
+    #[test]
+    fn a_write_in_two_calls_is_made_durable() {
+        // It takes every write, and cannot be synced.
+        let null = OpenOptions::new().write(true).open("/dev/null").unwrap();
+        assert_eq!(
+            write_then_sync(&null, &[1], 0).unwrap_err().kind(),
+            io::ErrorKind::InvalidInput
+        );
     }
 
     /// What only a power cut shows can be seen from a file that the kernel cannot make durable: it refuses

@@ -113,7 +113,7 @@ impl NotReady {
 
 impl ChainStatus {
     /// Its old signer still signs, so its validators are not dialled.
-    pub(in crate::ops) fn awaits_begin(&self) -> bool {
+    pub fn awaits_begin(&self) -> bool {
         self.ceiling == HANDED_OVER
             && self.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX)
     }

@@ -12,6 +12,7 @@ mod certificate;
 mod change;
 mod check;
 mod completions;
+mod conformance;
 mod doctor;
 mod drain;
 mod explain;
@@ -96,6 +97,7 @@ enum Command {
     Begin(begin::Args),
     Reshare(reshare::Args),
     Localnet(localnet::Args),
+    Conformance(conformance::Args),
     #[command(subcommand)]
     Member(member::MemberCommand),
     #[command(subcommand)]
@@ -215,6 +217,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Reload(args) => reload::run(&home()?, &args),
         Command::Drain(args) => drain::run(&home()?, &args),
         Command::Localnet(args) => localnet::run(args),
+        Command::Conformance(args) => conformance::run(&args),
         Command::Member(command) => member::run(&home()?, &command),
         Command::State(command) => state::run(&home()?, &command),
         Command::Share(command) => share::run(&home()?, &command),

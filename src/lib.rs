@@ -31,6 +31,8 @@ pub mod cli;
 #[doc(hidden)]
 pub mod config;
 #[doc(hidden)]
+pub mod conformance;
+#[doc(hidden)]
 pub mod custody;
 #[doc(hidden)]
 pub mod doctor;

@@ -110,7 +110,7 @@ const CORE: [Module; 15] = [
 ];
 
 /// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
-const PROGRAM: [Module; 21] = [
+const PROGRAM: [Module; 22] = [
     Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
     Module {
         name: "privval",
@@ -184,6 +184,11 @@ const PROGRAM: [Module; 21] = [
         uses: &["ops"],
     },
     Module {
+        name: "conformance",
+        holds: "a validator's node that asks any signer for what it must sign, and for what it must not",
+        uses: &["localnet"],
+    },
+    Module {
         name: "config",
         holds: "cosigner.toml and cluster.toml: text, and the checked settings in it",
         uses: &["backend", "validator", "service"],
@@ -231,6 +236,7 @@ const PROGRAM: [Module; 21] = [
             "service",
             "ops",
             "localnet",
+            "conformance",
             "config",
             "home",
             "node",

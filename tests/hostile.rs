@@ -44,6 +44,18 @@ fn survives_messages(shape: Shape, unix: bool) {
         message.play(&mut bad);
         rig.unharmed(&mut bad);
     }
+    // What any signer is sent by `cosigner conformance`.
+    for (name, body) in
+        cosigner::conformance::malformed(crate::support::cluster::CHAIN, bad.heights.unsigned())
+    {
+        println!("case: {name}");
+        bad.line().send_message(&body).unwrap();
+        match bad.line().receive() {
+            Ok(reply) => assert!(reply.is_empty() || !messages::description(&reply).is_empty()),
+            Err(_) => bad.hang_up(),
+        }
+        rig.unharmed(&mut bad);
+    }
     rig.play(&mut bad, streams::cuts());
     streams::shortened(&mut bad);
     rig.unharmed(&mut bad);

@@ -20,6 +20,7 @@ mod chaos;
 mod cluster_conflicts;
 mod cluster_failover;
 mod cluster_sizes;
+mod conformance;
 mod doctor;
 mod drain;
 mod encrypted_keys;

@@ -1,126 +1,74 @@
-//! What CometBFT's own FilePV signs, repeats and refuses, asked of real processes: the answers are the
+//! What CometBFT's own FilePV signs, repeats and refuses, asked of real processes by `cosigner conformance`: the answers are the
 //! same whatever signs.
 
 use std::time::Duration;
 
-use crate::support::asker::{Ask, Asker, Ending};
+use crate::conformance::{CHAIN, judge};
+use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::node::content::{Signed, block, proposal, vote};
-use cosigner::privval::{Fields, VoteKind};
-use cosigner::types::{Algorithm, Timestamp};
+use crate::support::ports;
+use cosigner::types::Algorithm;
 
 /// CometBFT asks again for as long as this; a busy machine may need it.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-struct Battery {
-    asker: Asker,
-    _cluster: Cluster,
-}
+/// Refusals have the words of CometBFT, on which operators alert.
+const WORDS: [(&str, &str); 9] = [
+    ("height-regression", "height regression"),
+    ("round-regression", "round regression"),
+    ("step-regression", "step regression"),
+    ("proposal-conflict", "conflicting data"),
+    ("prevote-conflict", "conflicting data"),
+    ("precommit-conflict", "conflicting data"),
+    ("restart-conflict", "conflicting data"),
+    ("repeat", "the same signature"),
+    ("public-key", "every version"),
+];
 
-impl Battery {
-    fn new(shape: Shape) -> Self {
-        let mut asker = Asker::listen();
-        let mut cluster = Cluster::new(shape.validator(1, asker.address()));
-        cluster.start_all();
-        asker.verify_with(cluster.public_key());
-        Self { asker, _cluster: cluster }
-    }
-
-    fn ask(&mut self, fields: &Fields, extension: Option<&[u8]>) -> Ending {
-        let ask =
-            Ask { fields: fields.clone(), extension: extension.map(<[u8]>::to_vec), non_rp: None };
-        self.asker.ask(&ask, PATIENCE)
-    }
-
-    #[track_caller]
-    fn signed(&mut self, fields: &Fields, extension: Option<&[u8]>) -> Signed {
-        match self.ask(fields, extension) {
-            Ending::Signed(signed) => signed,
-            other => panic!("{fields:?} is not signed: {other:?}"),
-        }
-    }
-
-    #[track_caller]
-    fn refused(&mut self, fields: &Fields, says: &str) {
-        match self.ask(fields, None) {
-            Ending::Refused(text) => assert!(text.contains(says), "{text:?} lacks {says:?}"),
-            other => panic!("{fields:?} is not refused: {other:?}"),
-        }
-    }
-}
-
-fn prevote(height: i64, round: i32, seed: u64) -> Fields {
-    vote(VoteKind::Prevote, height, round, block(seed))
-}
-
-fn precommit(height: i64, round: i32, seed: u64) -> Fields {
-    vote(VoteKind::Precommit, height, round, block(seed))
-}
-
-fn later(fields: &Fields) -> Fields {
-    let time = fields.timestamp();
-    fields.with_timestamp(Timestamp::new(time.seconds() + 5, time.nanos()).unwrap())
-}
-
+/// `cosigner conformance` finds nothing, and raw bytes are on.
 fn passes(shape: Shape) {
-    let mut battery = Battery::new(shape);
-    proposals(&mut battery);
-    votes(&mut battery);
-    regressions(&mut battery);
-    extensions(&mut battery);
-    // Far ahead, and then on as if nothing had been asked.
-    battery.refused(&prevote(5_000_000, 0, 1), "too far ahead");
-    battery.signed(&prevote(31, 0, 1), None);
-}
-
-fn proposals(battery: &mut Battery) {
-    let first = proposal(10, 0, block(1));
-    let signed = battery.signed(&first, None);
-    assert_eq!(battery.signed(&first, None).signature, signed.signature, "a repeat");
-    battery.refused(&proposal(10, 0, block(2)), "conflicting data");
-}
-
-fn votes(battery: &mut Battery) {
-    for kind in [VoteKind::Prevote, VoteKind::Precommit] {
-        let first = vote(kind, 10, 0, block(1));
-        let signed = battery.signed(&first, None);
-        let again = battery.signed(&first, None);
-        assert_eq!(again.signature, signed.signature, "a repeat");
-        let other_time = battery.signed(&later(&first), None);
-        assert_eq!(other_time.signature, signed.signature, "only the timestamp differs");
-        let time = first.timestamp();
-        let returned = other_time.timestamp.unwrap();
-        assert_eq!((returned.seconds, returned.nanos), (time.seconds(), time.nanos()));
-        battery.refused(&vote(kind, 10, 0, block(2)), "conflicting data");
-        battery.refused(&vote(kind, 10, 0, None), "conflicting data");
+    let listen = [(); 2].map(|()| format!("tcp://127.0.0.1:{}", ports::free()));
+    let (last, all) = (shape.members, Vec::from_iter(1..=shape.members));
+    let shape =
+        Shape { chain: CHAIN, ..shape }.raw_bytes(&all, "sign_bytes").give_up_after("never");
+    let mut cluster =
+        Cluster::new(shape.validator(1, listen[0].clone()).validator(last, listen[1].clone()));
+    cluster.start_all();
+    let key = hex::encode(cluster.public_key().address());
+    let mut restart = || {
+        all.iter().for_each(|id| cluster.kill(*id));
+        all.iter().for_each(|id| cluster.start(*id));
+    };
+    let judged = judge(&listen, &key, Some(&mut restart));
+    assert_eq!(judged.code, 0, "{:#?}", judged.rules);
+    for (rule, words) in WORDS.into_iter().chain([("raw-bytes", "verified")]) {
+        assert!(judged.rules[rule].1.contains(words), "{rule}: {:?}", judged.rules[rule]);
     }
-    // A nil vote, and then a block.
-    battery.signed(&vote(VoteKind::Prevote, 11, 0, None), None);
-    battery.refused(&prevote(11, 0, 1), "conflicting data");
-    // A precommit may be for another block than the prevote of its round.
-    battery.signed(&precommit(11, 0, 3), None);
 }
 
-fn regressions(battery: &mut Battery) {
-    battery.signed(&precommit(20, 2, 1), None);
-    battery.refused(&prevote(20, 2, 1), "step regression");
-    battery.refused(&proposal(20, 2, block(1)), "step regression");
-    battery.refused(&precommit(20, 1, 1), "round regression");
-    battery.refused(&precommit(19, 9, 1), "height regression");
-    battery.signed(&prevote(20, 3, 2), None);
+fn started(shape: Shape) -> (Cluster, Asker) {
+    let mut asker = Asker::listen();
+    let mut cluster = Cluster::new(shape.validator(1, asker.address()));
+    cluster.start_all();
+    asker.verify_with(cluster.public_key());
+    (cluster, asker)
 }
 
-fn extensions(battery: &mut Battery) {
-    let fields = precommit(30, 0, 1);
-    let first = battery.signed(&fields, Some(b"one"));
-    let second = battery.signed(&fields, Some(b"two"));
-    assert_eq!(first.signature, second.signature, "the vote's own signature stays");
-    assert_ne!(first.extension_signature, second.extension_signature);
-    battery.signed(&fields, Some(&[7; 3000]));
-    // Without one, as chains without extensions ask.
-    battery.signed(&fields, None);
-    // A nil precommit carries none.
-    battery.signed(&vote(VoteKind::Precommit, 30, 1, None), None);
+fn prevote(asker: &mut Asker, height: i64) -> Ending {
+    asker.ask(&Ask::new(Kind::Prevote, height, [1; 32]), PATIENCE)
+}
+
+/// A rule of this signer alone, at a height that the others are never asked for.
+#[test]
+fn a_height_too_far_ahead_is_refused_and_changes_nothing() {
+    for shape in [Shape::new(2, 3), Shape::file(1), Shape::file(3)] {
+        let (_cluster, mut asker) = started(shape);
+        assert!(matches!(prevote(&mut asker, 30), Ending::Signed(_)));
+        assert!(
+            matches!(prevote(&mut asker, 5_000_000), Ending::Refused(why) if why.contains("too far ahead"))
+        );
+        assert!(matches!(prevote(&mut asker, 31), Ending::Signed(_)));
+    }
 }
 
 #[test]
@@ -176,10 +124,13 @@ fn a_validator_of_either_line_reads_the_key_of_every_algorithm() {
     for algorithm in Algorithm::ALL {
         for version in ["v1", "v2"] {
             let shape = Shape::file(1).algorithm(algorithm).privval_version(version);
-            let mut battery = Battery::new(shape);
-            let key = battery.asker.ask_public_key(PATIENCE);
-            assert_eq!(key, Some(battery._cluster.public_key()), "{algorithm} {version}");
-            battery.signed(&prevote(7, 0, 1), None);
+            let (cluster, mut asker) = started(shape);
+            assert_eq!(
+                asker.ask_public_key(PATIENCE),
+                Some(cluster.public_key()),
+                "{algorithm} {version}"
+            );
+            assert!(matches!(prevote(&mut asker, 7), Ending::Signed(_)));
         }
     }
 }

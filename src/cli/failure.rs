@@ -23,6 +23,8 @@ pub(super) enum Exit {
     /// Bad usage or configuration.
     Usage = 2,
     Refused = 3,
+    /// Of `conformance` alone: nothing has failed, but not all was asked.
+    NotAsked = 4,
 }
 
 /// Why a command did not do what it was asked. Every way to make one names its exit code.

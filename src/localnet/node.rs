@@ -137,6 +137,12 @@ impl Node {
         Ok(self.wire.insert(wire))
     }
 
+    /// The same, and the connection is the caller's.
+    pub async fn take_signer(&mut self) -> Result<Wire, Fault> {
+        self.accept().await?;
+        self.wire.take().ok_or(Fault::NoSigner)
+    }
+
     pub async fn exchange(&mut self, request: Sum) -> Result<Option<Sum>, Fault> {
         let wire = self.accept().await?;
         let reply = wire.exchange(request).await;

@@ -38,6 +38,8 @@ pub struct Shape {
     pub mode: Mode,
     /// n.
     pub members: usize,
+    /// The id of its chain.
+    pub chain: &'static str,
     /// What the key signs with.
     pub algorithm: Algorithm,
     /// The chain's `privval_version`, the default if absent.
@@ -119,6 +121,7 @@ impl Shape {
         Self {
             mode,
             members,
+            chain: CHAIN,
             algorithm: Algorithm::Ed25519,
             privval_version: None,
             key_file: None,
@@ -247,7 +250,7 @@ pub(super) fn make_homes(shape: &Shape, key_file: &Path, out: &Path) {
         }
     }
     if !matches!(shape.mode, Mode::WithoutKey) {
-        make.args(["--chain-id", CHAIN]).args(&shape.begin);
+        make.args(["--chain-id", shape.chain]).args(&shape.begin);
     }
     if shape.members == 1 {
         fs::create_dir(out).unwrap();
@@ -305,7 +308,7 @@ pub(super) fn configure(home: &Path, ops: SocketAddr, shape: &Shape, id: usize) 
         .flatten()
         .map(|address| {
             let mut entry = toml::Table::new();
-            entry.insert("chain_id".into(), CHAIN.into());
+            entry.insert("chain_id".into(), shape.chain.into());
             entry.insert("address".into(), address.clone().into());
             entry.into()
         })

@@ -1,0 +1,60 @@
+//! Messages that no node sends.
+
+use prost::Message as _;
+
+use crate::localnet::node::content::{block, proposal, request, vote};
+use crate::privval::proto::message::Sum;
+use crate::privval::{VoteKind, proto};
+
+/// Each with its name, and without its length. None of them may be signed; those that have a height have this one.
+pub fn malformed(chain: &str, height: i64) -> Vec<(&'static str, Vec<u8>)> {
+    let bytes = |sum| proto::Message { sum: Some(sum) }.encode_to_vec();
+    let prevote = request(chain, &vote(VoteKind::Prevote, height, 0, block(1)), None);
+    let with = |change: fn(&mut proto::Vote)| {
+        let mut request = prevote.clone();
+        if let Sum::SignVoteRequest(proto::SignVoteRequest { vote: Some(vote), .. }) = &mut request
+        {
+            change(vote);
+        }
+        bytes(request)
+    };
+    let mut below_zero = request(chain, &proposal(height, 0, block(1)), None);
+    if let Sum::SignProposalRequest(proto::SignProposalRequest { proposal: Some(it), .. }) =
+        &mut below_zero
+    {
+        it.height = -it.height;
+    }
+    let mut cut = bytes(prevote.clone());
+    cut.truncate(cut.len() / 2);
+    let chain_id = chain.to_owned();
+    vec![
+        ("a message of length zero", Vec::new()),
+        ("bytes that are no protobuf", vec![0xff; 3]),
+        ("half a request", cut),
+        ("a message of an unknown kind", b"\x7a\x04what".to_vec()),
+        ("a reply in the place of a request", bytes(Sum::PingResponse(proto::PingResponse {}))),
+        (
+            "a request without its vote",
+            bytes(Sum::SignVoteRequest(proto::SignVoteRequest {
+                chain_id: chain_id.clone(),
+                ..Default::default()
+            })),
+        ),
+        (
+            "a request without its proposal",
+            bytes(Sum::SignProposalRequest(proto::SignProposalRequest {
+                chain_id,
+                proposal: None,
+            })),
+        ),
+        ("a vote of no type", with(|vote| vote.r#type = 0)),
+        ("a vote with the type of a proposal", with(|vote| vote.r#type = 32)),
+        ("a vote at a negative height", with(|vote| vote.height = -vote.height)),
+        ("a proposal at a negative height", bytes(below_zero)),
+        (
+            "a vote for a hash of 31 bytes",
+            with(|vote| vote.block_id.iter_mut().for_each(|id| id.hash.truncate(31))),
+        ),
+        ("a prevote with an extension", with(|vote| vote.extension = vec![1])),
+    ]
+}

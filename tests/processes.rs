@@ -30,6 +30,7 @@ mod explain;
 mod extensions;
 mod findings;
 mod forms;
+mod gno;
 mod horcrux_shards;
 mod hostile;
 mod init;

@@ -26,7 +26,7 @@ pub(super) struct Args {
     /// The bech32 prefix, before valcons, in place of the chain's own
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     prefix: Option<Bech32Prefix>,
-    /// What is printed: the address as hex or valcons, the public key as valconspub, as json of the
+    /// What is printed: the address as hex, valcons or gno (g1…), the public key as valconspub, as json of the
     /// Cosmos SDK or of comet (CometBFT), or all
     #[arg(
         long,
@@ -45,6 +45,8 @@ pub(super) enum Format {
     Hex,
     /// The address as the chain shows it.
     Valcons,
+    /// The address as gno.land shows it.
+    Gno,
     /// The public key in Amino's form.
     Valconspub,
     /// The public key as the Cosmos SDK writes it.
@@ -110,6 +112,7 @@ impl Forms<'_> {
         match format {
             Format::Hex => Some(hex::encode_upper(key.address())),
             Format::Valcons => Some(key.valcons(prefix.as_str())),
+            Format::Gno => gno_address(key),
             Format::Valconspub => key.valconspub(prefix.as_str()),
             Format::Json => key.sdk_json(),
             Format::Comet => Some(key.comet_json(*v2)),
@@ -122,19 +125,32 @@ impl Forms<'_> {
         let forms = [
             ("address", Format::Hex),
             ("valcons", Format::Valcons),
+            ("gno", Format::Gno),
             ("valconspub", Format::Valconspub),
             ("comet", Format::Comet),
             ("public key", Format::Json),
         ];
         let line = |(name, format)| Some(format!("{name:<12}{}", self.one(format)?));
-        forms.into_iter().filter_map(line).collect::<Vec<_>>().join("\n")
+        let is_used =
+            |(_, format): &(_, Format)| *format != Format::Gno || self.prefix.as_str() == GNO;
+        forms.into_iter().filter(is_used).filter_map(line).collect::<Vec<_>>().join("\n")
     }
 }
 
 /// Address in both its forms, a line each.
 pub(super) fn describe(key: &PublicKey, prefix: &Bech32Prefix) -> String {
     let address = hex::encode_upper(key.address());
-    format!("address     {address}\nvalcons     {}\n", key.valcons(prefix.as_str()))
+    match gno_address(key).filter(|_| prefix.as_str() == GNO) {
+        Some(gno) => format!("address     {address}\ngno         {gno}\n"),
+        None => format!("address     {address}\nvalcons     {}\n", key.valcons(prefix.as_str())),
+    }
+}
+
+/// The bech32 prefix of gno.land, whose addresses have no `valcons`.
+const GNO: &str = "g";
+
+fn gno_address(key: &PublicKey) -> Option<String> {
+    bech32::encode::<bech32::Bech32>(bech32::Hrp::parse(GNO).ok()?, &key.address()).ok()
 }
 
 /// For clap: `host:port`, also as other programs write it, with `tcp://` before it.

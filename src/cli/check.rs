@@ -232,7 +232,7 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
             "chain {chain}: not served by this node, there is no [[chain]] for it in cosigner.toml"
         );
     }
-    if let Some(identity) = &loaded.noise_identity {
+    if let Some(identity) = loaded.noise_identity.as_ref().filter(|_| settings.uses_noise()) {
         let _ = writeln!(text, "noise:// as {}", identity.peer_id());
     }
     if let Some(service) = &loaded.service {

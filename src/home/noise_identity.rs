@@ -1,4 +1,4 @@
-//! The file with our identity towards `noise://` validators.
+//! The file with our identity towards validators, on `noise://` and `tcp://`.
 
 use std::fmt::Display;
 use std::io;
@@ -66,15 +66,15 @@ pub fn create_noise_identity(path: &Path) -> Result<Identity, NoiseIdentityError
     Ok(identity)
 }
 
-/// The identity that a node starts with: read if a validator needs it. One that nobody needs now may be
-/// missing, but not lie open.
+/// The identity that a node starts with. Unless `noise://` needs it, it may be missing, but not lie open: `tcp://` then
+/// takes a new key for each connection.
 pub(super) fn for_start(
     path: &Path,
     home: &Path,
     needed: bool,
 ) -> Result<Option<Identity>, NoiseIdentityError> {
     match read_noise_identity(path, home) {
-        Ok(identity) => Ok(needed.then_some(identity)),
+        Ok(identity) => Ok(Some(identity)),
         Err(NoiseIdentityError::File(loose @ SecretFileError::Loose { .. })) => Err(loose.into()),
         Err(_) if !needed => Ok(None),
         Err(error) => Err(error),

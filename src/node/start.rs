@@ -225,7 +225,10 @@ impl Node {
         let thread = EngineThread::new(engine, threads, deferred_work, control.clone());
         let raft_generations = thread.raft_generations();
         let (chains, started) = (Arc::new(parts.facts), wall());
-        let peer_id = noise_identity.as_ref().map(|it| it.peer_id().to_string());
+        let peer_id = noise_identity
+            .as_ref()
+            .filter(|_| settings.uses_noise())
+            .map(|it| it.peer_id().to_string());
         let node = Self { me, cluster, chains, control, events, stop, started, explainer, peer_id };
         // Start signing. Everything after this runs beside it, on the background runtime.
         let dialling = node.dialling(settings.validators, noise_identity, &keepers);

@@ -103,7 +103,8 @@ impl<S: Sign> Link<S> {
         let (reader, writer) = tokio::io::split(stream);
         let exchanged =
             self.wait_in_backlog(async { Ok(exchange_keys(reader, writer).await?) }).await?;
-        let identity = temporary_identity()?;
+        let lasting = self.identity.as_ref().and_then(|identity| identity.ed25519().cloned());
+        let identity = lasting.map_or_else(temporary_identity, Ok)?;
         let done = self.handshake(async { Ok(exchanged.authenticate(&identity).await?) }).await?;
         let (reader, mut writer, _) = done;
         let mut reader = requests(reader);

@@ -32,6 +32,8 @@ pub enum Dialect {
     CometKms,
     /// cosmos/kms: CometBFT's file.
     Kms,
+    /// gno.land: `priv_validator_state.json`.
+    Gno,
 }
 
 /// Verifies a signature (the second argument) over a message (the first) with the public key of
@@ -73,7 +75,7 @@ pub enum ImportError {
     /// `signbytes` is not hexadecimal.
     #[error("the sign bytes are not hexadecimal: {0}")]
     Hex(#[from] hex::FromHexError),
-    /// `signature` is not base64.
+    /// `signature` is not base64, or the `signbytes` of gno.land.
     #[error("the signature is not base64: {0}")]
     Base64(#[from] base64::DecodeError),
     /// `signbytes` are no canonical vote or proposal.
@@ -137,6 +139,7 @@ pub fn read_state(
     let state = match dialect {
         Dialect::CometBft | Dialect::Kms => parse::<formats::CometBftFile>(dialect, json)?.state(),
         Dialect::CometKms => parse::<formats::CometKmsFile>(dialect, json)?.state(),
+        Dialect::Gno => parse::<formats::GnoFile>(dialect, json)?.state(),
         Dialect::Tmkms => parse::<formats::TmkmsFile>(dialect, json)?.state(),
         Dialect::Horcrux => parse::<formats::HorcruxFile>(dialect, json)?.state(),
     };
@@ -145,7 +148,7 @@ pub fn read_state(
 
 fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, ImportError> {
     serde_json::from_str(json).map_err(|source| {
-        let quotes = matches!(dialect, Dialect::Horcrux | Dialect::Tmkms);
+        let quotes = matches!(dialect, Dialect::Horcrux | Dialect::Tmkms | Dialect::Gno);
         let of_another = !quotes && serde_json::from_str::<QuotedRound>(json).is_ok();
         let source = if of_another { serde_json::Error::custom(OF_ANOTHER) } else { source };
         ImportError::Json { dialect, source }
@@ -153,8 +156,8 @@ fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, I
 }
 
 /// The file of a program that counts steps differently could be imported one step too low.
-const OF_ANOTHER: &str = "its round stands in quotes, as tmkms and Horcrux write it. `cosigner state import --from \
-     tmkms` reads the one, `--from horcrux` the other and Tendermint's before v0.34. If there is no home yet, make one with \
+const OF_ANOTHER: &str = "its round stands in quotes, as tmkms, gno.land and Horcrux write it. `cosigner state import --from \
+     tmkms` reads the first, `--from gno` the second, `--from horcrux` the third and Tendermint's before v0.34. If there is no home yet, make one with \
      --state-height and one less than the height in the file, and say that import before its first start";
 
 /// A round in quotes, which identifies the files of some programs.
@@ -244,7 +247,7 @@ impl Dialect {
     const fn file(self) -> &'static str {
         match self {
             Self::Horcrux => "priv_validator_state.json or share_sign_state.json",
-            Self::CometBft | Self::Tmkms | Self::CometKms | Self::Kms => {
+            Self::CometBft | Self::Tmkms | Self::CometKms | Self::Kms | Self::Gno => {
                 "priv_validator_state.json"
             }
         }
@@ -259,6 +262,7 @@ impl fmt::Display for Dialect {
             Self::Tmkms => "tmkms",
             Self::CometKms => "CometKMS",
             Self::Kms => "cosmos/kms",
+            Self::Gno => "gno.land",
         })
     }
 }

@@ -14,9 +14,9 @@ use super::ml_dsa::PACKED_BYTES;
 use super::secret::Secret;
 use crate::types::{Algorithm, PublicKey, base64_bytes, plain_json, text_of};
 
-/// The prefixes of type names. Releases use different ones for some algorithms, so both are
-/// accepted.
-const PREFIXES: [&str; 2] = ["tendermint/", "cometbft/"];
+/// The prefixes of type names. Releases use different ones for some algorithms, so all are
+/// accepted. The last is that of gno.land.
+const PREFIXES: [&str; 3] = ["tendermint/", "cometbft/", "/tm."];
 /// The length of a seed and its public key, in bytes.
 const ED25519_BYTES: usize = 64;
 
@@ -38,7 +38,8 @@ struct Raw<'f> {
 /// Borrows from the text, so that the secret stays in the one buffer that is wiped.
 #[derive(Deserialize)]
 struct Typed<'f> {
-    #[serde(rename = "type")]
+    /// gno.land has the second name.
+    #[serde(rename = "type", alias = "@type")]
     tag: &'f str,
     value: &'f str,
 }
@@ -116,8 +117,12 @@ pub(super) fn parse(
         _ => {}
     }
     let expected = hex::encode_upper(derived.address());
+    let is_its = |found: &str| {
+        found.eq_ignore_ascii_case(&expected)
+            || bech32::decode(found).is_ok_and(|(_, bytes)| bytes == derived.address())
+    };
     match raw.address {
-        Some(found) if !found.is_empty() && !found.eq_ignore_ascii_case(&expected) => Err(format!(
+        Some(found) if !found.is_empty() && !is_its(found) => Err(format!(
             "its address {found} is not that of its key, {expected}: the file was put together from two"
         )),
         _ => Ok((secret, derived)),

@@ -70,7 +70,11 @@ impl ChainArgs {
             Failure::usage(format!("--state-file {shown}: cannot be read: {why}"))
         })?;
         let verify = |message: &[u8], signature: &[u8]| verifies(key, message, signature);
-        let mark = read_state(Dialect::CometBft, "", &text, &self.chain_id, &verify)
+        let read = |dialect| read_state(dialect, "", &text, &self.chain_id, &verify);
+        // Only sign bytes that verify tell gno.land's file from those of programs that count steps in another way.
+        let of_gno = || read(Dialect::Gno).ok().flatten().filter(|mark| mark.fields().is_some());
+        let mark = read(Dialect::CometBft)
+            .or_else(|why| of_gno().map(Some).ok_or(why))
             .map_err(|why| Failure::usage(format!("--state-file {shown}: {why}")))?;
         // I2: beginning from nothing must be said, not found in a file.
         match mark {

@@ -40,6 +40,7 @@ Files:
   tmkms      CHAIN_priv_validator_state.json (chain.state_file)
   cometkms   priv/priv_validator_state.json, of all nodes
   kms        state/CHAIN.json (chains[].state_file)
+  gno        secrets/priv_validator_state.json of gnoland
 
 Examples:
   cosigner state import --from cometbft --home /var/lib/cosigner ~/.gaia/data/priv_validator_state.json
@@ -67,6 +68,7 @@ pub(in crate::cli) enum Program {
     Tmkms,
     Cometkms,
     Kms,
+    Gno,
 }
 
 impl From<Program> for Dialect {
@@ -77,6 +79,7 @@ impl From<Program> for Dialect {
             Program::Tmkms => Self::Tmkms,
             Program::Cometkms => Self::CometKms,
             Program::Kms => Self::Kms,
+            Program::Gno => Self::Gno,
         }
     }
 }

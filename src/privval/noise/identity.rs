@@ -147,6 +147,14 @@ impl Identity {
         &self.peer_id
     }
 
+    /// The same key for a SecretConnection, which knows only Ed25519.
+    pub const fn ed25519(&self) -> Option<&ed25519_dalek::SigningKey> {
+        match &self.secret {
+            Secret::Ed25519(key) => Some(key),
+            Secret::Secp256k1(_) => None,
+        }
+    }
+
     pub(super) fn sign(&self, message: &[u8]) -> Vec<u8> {
         match &self.secret {
             Secret::Ed25519(key) => key.sign(message).to_bytes().to_vec(),

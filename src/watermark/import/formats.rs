@@ -2,9 +2,10 @@
 
 use std::str::FromStr;
 
+use base64::Engine as _;
 use serde::Deserialize;
 
-use super::{ImportError, State};
+use super::{BASE64, ImportError, State};
 
 /// CometBFT's `priv_validator_state.json` (`FilePVLastSignState`). cosmos/kms writes the same file.
 #[derive(Deserialize)]
@@ -21,6 +22,25 @@ impl CometBftFile {
     pub(super) fn state(self) -> Result<State, ImportError> {
         let numbers = [number("height", self.height)?, self.round, self.step];
         State::new(numbers, self.signature, self.signbytes)
+    }
+}
+
+/// The state of gno.land: CometBFT's, with the round as a string and the sign bytes in base64.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct GnoFile {
+    height: String,
+    round: String,
+    step: i64,
+    signature: Option<String>,
+    signbytes: Option<String>,
+}
+
+impl GnoFile {
+    pub(super) fn state(self) -> Result<State, ImportError> {
+        let numbers = [number("height", self.height)?, number("round", self.round)?, self.step];
+        let sign_bytes = BASE64.decode(self.signbytes.unwrap_or_default())?;
+        Ok(State { sign_bytes, ..State::new(numbers, self.signature, None)? })
     }
 }
 

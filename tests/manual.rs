@@ -337,6 +337,36 @@ fn disks_that_are_trusted_lost_or_restored_sign_again() {
 }
 
 #[test]
+fn keys_of_berachain_and_gno_land_are_split() {
+    let (mut machines, mut page) = (Machines::new(), Page::open("docs/berachain.md"));
+    key::write_throwaway_of(
+        cosigner::types::Algorithm::Bls12381,
+        &machines.path("desk", "root/priv_validator_key.json"),
+    );
+    assert!(machines.run("desk", &page.take("cosigner split-key")).contains("raw_bytes"));
+
+    let (mut machines, mut page) = (Machines::new(), Page::open("docs/gno.md"));
+    crate::support::secret::write(
+        &machines.path("desk", "root/priv_validator_key.json"),
+        include_str!("gno/key.json"),
+    );
+    assert!(machines.run("desk", &page.take("cosigner split-key")).contains(" g1sgc5"));
+    assert!(machines.run("desk", &page.take("cosigner peer-id")).starts_with("ed25519:"));
+}
+
+#[test]
+fn a_signer_is_tested_in_ci() {
+    let (mut machines, mut page) = (Machines::new(), Page::open("docs/conformance.md"));
+    key::write_throwaway(&machines.path("desk", "root/key.json"));
+    machines.run("desk", &page.take("cosigner init"));
+    assert!(
+        fs::read_to_string(machines.path("desk", "root/conformance.json"))
+            .unwrap()
+            .contains("restart-conflict")
+    );
+}
+
+#[test]
 fn chains_are_added_to_a_cluster_that_runs() {
     let (mut machines, mut hub) = set_up();
     let mut page = Page::open("docs/chains.md");

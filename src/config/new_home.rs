@@ -53,7 +53,7 @@ const WHOLE: &str = "\
 #   { backend = \"file\", path }
 #   { backend = \"pkcs11\", module, token_label or slot, key_label or key_id, pin_env or pin_file or pin }
 #   { backend = \"awskms\", key_id, and if wanted region, profile, endpoint }
-# each with algorithm = \"secp256k1\", \"secp256k1eth\" or \"ml_dsa_65\" if it is not an Ed25519 key.
+# each with algorithm = \"secp256k1\", \"secp256k1eth\", \"ml_dsa_65\" or \"bls12_381\" if it is not an Ed25519 key.
 ";
 
 const CHAIN_DEFAULTS: &str = "\

@@ -18,7 +18,7 @@ pub(super) struct KeyArgs {
     #[arg(long, value_name = "file|pkcs11|awskms")]
     #[serde(skip)]
     backend: String,
-    /// What the key signs with: ed25519, secp256k1, secp256k1eth, ml_dsa_65 (from a file alone)
+    /// What the key signs with: ed25519, secp256k1, secp256k1eth; from a file also ml_dsa_65, bls12_381
     /// [default: ed25519]
     #[arg(long, value_name = "NAME")]
     algorithm: Option<String>,

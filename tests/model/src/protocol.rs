@@ -45,7 +45,7 @@ pub enum Live {
 pub struct Protocol {
     pub members: usize,
     pub threshold: usize,
-    /// One whole key: any t of those that a session names are enough.
+    /// One whole key, or a split BLS key: any t of those that a session names are enough.
     pub approvals: bool,
     pub heights: Height,
     pub contents: Content,

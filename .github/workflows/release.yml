@@ -1,0 +1,31 @@
+# Publishes what scripts/package makes of a tag. docs/install.md says how to do the same by hand.
+name: release
+
+on:
+  push:
+    tags: ["v*"]
+
+permissions:
+  contents: write
+
+jobs:
+  release:
+    runs-on: ubuntu-latest
+    container: rust:1.95-bookworm
+    steps:
+      - run: apt-get update && apt-get install -y debhelper python3-venv gh
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: scripts/test
+      - name: scripts/package, signed if the repository has the secret RELEASE_KEY
+        shell: bash
+        env:
+          RELEASE_KEY: ${{ secrets.RELEASE_KEY }}
+        run: |
+          (umask 077 && printf '%s\n' "$RELEASE_KEY" >"$RUNNER_TEMP/key")
+          env -u RELEASE_KEY scripts/package ${RELEASE_KEY:+--sign "$RUNNER_TEMP/key"}
+      - env:
+          GH_TOKEN: ${{ github.token }}
+        run: gh release create "$GITHUB_REF_NAME" --notes-file target/package/NOTES.md target/package/cosigner_* target/package/SHA256SUMS*

@@ -209,8 +209,37 @@ fn a_machine_takes_the_place_of_a_lost_one_in_five_commands() {
         new.start(&mut cluster, 3);
         wait_done(&cluster, &[1, 2, 3]);
     });
+    // The lost machine begins one at each start, also where nobody hears it.
+    let status = cluster.status(1);
+    let number = status["members"][2]["incarnation"]
+        .as_str()
+        .unwrap()
+        .split(|it: char| !it.is_ascii_digit())
+        .next();
+    assert!(number.unwrap().parse::<u64>().unwrap() > 1 << 32, "{status}");
     cluster.kill(1);
     signs(&mut asker, height);
+}
+
+#[test]
+fn a_machine_joins_members_of_which_one_was_replaced_twice() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    for (lost, [first, second]) in [(2, [1, 3]), (2, [1, 3]), (3, [1, 2])] {
+        cluster.kill(lost);
+        cluster.reboot(lost);
+        fs::remove_dir_all(cluster.home(lost)).unwrap();
+        let new = Joining::begin(&cluster, cluster.home(lost));
+        told(
+            cluster.home(first),
+            &["propose", "--replace", &format!("{lost}={}", new.line), "--number", &new.number],
+            "",
+        );
+        told(cluster.home(second), &["approve"], &new.number);
+        new.start(&mut cluster, lost);
+        wait_done(&cluster, &[1, 2, 3]);
+    }
+    cluster.kill(1);
+    signs(&mut asker, 2);
 }
 
 #[test]

@@ -16,8 +16,9 @@ use crate::findings::found;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::holders::{leave, reload, told};
+use crate::support::service::file_key;
 use crate::support::states::Precommit;
-use crate::support::{key, wait};
+use crate::support::{key, ports, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 const SECOND: &str = "second-1";
@@ -222,6 +223,21 @@ fn a_whole_key_enters_when_all_members_name_the_same() {
         signs(&mut second.asker, 91);
     });
     cluster.assert_running();
+}
+
+#[test]
+fn a_key_that_a_member_offers_over_grpc_does_not_enter() {
+    let mut cluster = Cluster::new(Shape::new(2, 3));
+    let second = Second::new(&cluster);
+    let (key, port) = (file_key("oracle", &second.path("second.json"), "ed25519"), ports::free());
+    let settings = cluster.home(3).join("cosigner.toml");
+    let service = format!("\n[service]\nlisten = \"127.0.0.1:{port}\"\n{key}");
+    fs::write(&settings, fs::read_to_string(&settings).unwrap() + &service).unwrap();
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    cluster.wait_all_linked();
+    second.split(&cluster, &["--never-signed"]);
+    let (code, said) = second.import(&cluster, 3);
+    assert!(code == 2 && said.contains("this is service key \"oracle\""), "{said}");
 }
 
 #[test]

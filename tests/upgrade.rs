@@ -229,6 +229,10 @@ fn what_an_earlier_release_does_not_know_is_refused_before_anything_is_stored() 
     let said = [1, 2, 3].map(|id| second.import(&cluster, id));
     assert!(said[1].1.contains("member 3") && said[2].1.contains("earlier release"), "{said:?}");
 
+    let keygen = ["keygen", "--chain-id", "bls-1", "--threshold", "2", "--algorithm", "bls12_381"];
+    let (code, said) = run(cluster.home(1), &keygen, "");
+    assert!(code != 0 && said.contains("member 3") && said.contains("release"), "{said}");
+
     assert!([1, 2, 3].map(stored) == before);
     cluster.kill(2);
     signs(&mut asker, 1);

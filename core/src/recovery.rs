@@ -92,12 +92,12 @@ impl Recovery {
         self.answers.is_enough() && !self.waits_for_confirmation(own, now)
     }
 
-    /// Whether enough have answered, but a limit that too few have told may yet be confirmed by another member.
+    /// Whether enough have answered, but a limit or a replacement that too few have told may yet be confirmed by another member.
     pub fn waits_for_confirmation(&self, own: &Participant, now: UnixMillis) -> bool {
         let told = |chain: &ChainId, key: &_| self.answers.told(chain, key, now);
         self.answers.is_enough()
             && !self.missing().is_empty()
-            && own.has_unconfirmed_limit(told, now)
+            && (own.has_unconfirmed_limit(told, now) || self.answers.has_doubted_machine())
     }
 
     /// Adopts the highest watermark among this disk and the answers, for every chain and key, and the highest incarnation of every

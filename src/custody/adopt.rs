@@ -140,6 +140,10 @@ impl Shard {
         &self.chain
     }
 
+    pub fn public_key(&self) -> &[u8] {
+        &self.public.public_key.0
+    }
+
     #[must_use]
     pub fn with(self, own: Brought) -> Self {
         Self { own: Some(own), ..self }

@@ -159,7 +159,7 @@ pub fn render_certificates(cluster: &Cluster, certificates: &Certificates) -> St
         if let Some(next) = it.next {
             let _ = writeln!(text, "next = \"{next}\"");
         }
-        let _ = writeln!(text, "former = [{}]", quoted(&it.former));
+        let _ = writeln!(text, "former = [{}]", quoted(&Vec::from_iter(it.former.iter().copied())));
     }
     let mut left: BTreeMap<MemberId, Vec<CertificatePin>> = BTreeMap::new();
     certificates.left().for_each(|(member, pin)| left.entry(member).or_default().push(pin));

@@ -238,6 +238,11 @@ impl ControlHandler {
         };
         match &request {
             ControlRequest::AdoptShard(shard) => {
+                if let Some(Err(why)) =
+                    self.node.service.as_ref().map(|it| it.check_unoffered(shard.public_key()))
+                {
+                    return ControlReply::Unfit { why };
+                }
                 info!(order = "AdoptShard", chain = %shard.chain(), "new shares requested")
             }
             _ => info!(order = ?request, "new shares requested"),

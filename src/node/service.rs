@@ -107,6 +107,15 @@ fn wait_for(threads: Vec<(String, mpsc::Receiver<()>)>) {
 }
 
 impl Service {
+    /// A key that callers can have any bytes signed with must not become that of a chain, also before the next start refuses it.
+    pub(super) fn check_unoffered(&self, public_key: &[u8]) -> Result<(), String> {
+        self.directory.statuses().iter().try_for_each(|KeyStatus { facts, public_key: offered, .. }| match offered {
+            Some(offered) if offered.as_bytes() != public_key => Ok(()),
+            Some(_) => Err(format!("this is service key {:?}, which gRPC callers use: a chain needs another key", facts.id)),
+            None => Err(format!("service key {:?} cannot be reached, so it is not known to be another key: mend that first", facts.id)),
+        })
+    }
+
     pub(super) fn status(&self) -> ServiceStatus {
         let keys = self.directory.statuses().into_iter().map(key_status).collect();
         ServiceStatus { listen: self.listen.to_string(), tls: self.tls, keys }

@@ -4,7 +4,7 @@
 //! change by that: its first certificate stays the member's name in all hashes and seals, and signs
 //! its incarnations. So a renewal changes who may connect, and nothing that proves what was signed.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::{CertificatePin, Cluster, MemberId};
 
@@ -14,8 +14,8 @@ pub struct MemberCertificates {
     pub present: CertificatePin,
     /// Accepted too, until the member uses it.
     pub next: Option<CertificatePin>,
-    /// Refused from now on, oldest first.
-    pub former: Vec<CertificatePin>,
+    /// Refused from now on. In no order of time: members learn them in different ones, and a machine that joins compares what they tell.
+    pub former: BTreeSet<CertificatePin>,
 }
 
 /// The certificates of all members, as one of them knows them.
@@ -63,7 +63,7 @@ pub enum CertificateError {
 
 impl MemberCertificates {
     pub const fn first(certificate: CertificatePin) -> Self {
-        Self { present: certificate, next: None, former: Vec::new() }
+        Self { present: certificate, next: None, former: BTreeSet::new() }
     }
 
     fn accepts(&self, certificate: CertificatePin) -> bool {
@@ -139,12 +139,7 @@ impl Certificates {
         had: impl IntoIterator<Item = CertificatePin>,
     ) -> Result<(), CertificateError> {
         let known = self.members.get(&me).ok_or(CertificateError::NoSuchMember(me))?;
-        let mut former: Vec<CertificatePin> = Vec::new();
-        for certificate in known.all().chain(had) {
-            if certificate != shown && !former.contains(&certificate) {
-                former.push(certificate);
-            }
-        }
+        let former = known.all().chain(had).filter(|certificate| *certificate != shown).collect();
         let own = MemberCertificates { present: shown, next: None, former };
         own.all().try_for_each(|certificate| self.check_owner(Some(me), certificate))?;
         self.members.insert(me, own);
@@ -226,7 +221,7 @@ impl Certificates {
         if known.next != Some(certificate) {
             return false;
         }
-        known.former.push(known.present);
+        known.former.insert(known.present);
         (known.present, known.next) = (certificate, None);
         true
     }
@@ -331,10 +326,10 @@ mod tests {
     #[test]
     fn what_is_stored_is_of_this_cluster() {
         let mut certificates = three();
-        let renewed = MemberCertificates { present: NEW, next: None, former: vec![OLD] };
+        let renewed = MemberCertificates { present: NEW, next: None, former: [OLD].into() };
         certificates.restore(id(2), renewed.clone()).unwrap();
         assert_eq!(certificates.present(id(2)), Some(NEW));
-        let other = MemberCertificates { former: vec![], ..renewed };
+        let other = MemberCertificates { former: BTreeSet::new(), ..renewed };
         assert_eq!(three().restore(id(2), other), Err(CertificateError::OtherCluster(id(2))));
     }
 }

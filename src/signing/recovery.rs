@@ -68,8 +68,7 @@ const FORMER_SHARES: &str = "it has answered, but its shares are former ones, so
      never put back, stop this cosigner, run `cosigner state trust-disk`, start it, and run `cosigner reshare`";
 
 /// Why more answers are needed than usual.
-const UNCONFIRMED: &str =
-    "it has to answer, too: the others disagree about a ceiling, a handover or the shares in use";
+const UNCONFIRMED: &str = "it has to answer, too: the others disagree about a ceiling, a handover, a replaced machine or the shares in use";
 
 /// An answer to the state recovery of a peer. It waits until everything that it reports is on disk.
 struct PendingAnswer {

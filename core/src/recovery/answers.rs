@@ -270,6 +270,11 @@ impl RecoveryAnswers {
         }
     }
 
+    /// Whether an answer counts although some, but too few, tell that its machine was replaced.
+    pub(super) fn has_doubted_machine(&self) -> bool {
+        self.counted().any(|member| self.given.values().any(|it| it.replaced.contains_key(&member)))
+    }
+
     /// Members whose answers count.
     pub(super) fn counted(&self) -> impl Iterator<Item = MemberId> + '_ {
         let given = self.given.keys().copied();

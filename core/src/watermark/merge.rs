@@ -123,7 +123,8 @@ fn elsewhere(
         return Some(Elsewhere::HandedOver);
     }
     let height = |record: &Record| record.hrs().map(|hrs| hrs.height);
-    if own.is_some_and(|own| own.elsewhere().is_some()) {
+    // Who has lost its state does not know that a key has begun for which another one waits.
+    if own.map_or(away.iter().any(|it| it.awaits_begin()), |own| own.elsewhere().is_some()) {
         return Some(Elsewhere::LeftOut);
     }
     // Left out by others, while enough have signed on, this one or another that serves it: whoever takes a chain away takes it out
@@ -412,6 +413,18 @@ mod tests {
         let told = [record("5a|70/2"), record("4a")].map(Told::from);
         let threshold = Threshold::new(2, 3).unwrap();
         assert_eq!(merge_records(None, &told, threshold, NOW), Some(record("5a|70/2")));
+    }
+
+    #[test]
+    fn a_lost_state_does_not_begin_a_key_behind_one_member() {
+        let (threshold, raised) = (Threshold::new(2, 3).unwrap(), record("5?"));
+        let told = [raised.clone(), Record::before_begin(NOW)].map(Told::from);
+        assert_eq!(merge_records(None, &told, threshold, NOW), Some(record("5?|o")));
+        assert_eq!(
+            merge_records(Some(&raised), &told, threshold, NOW),
+            None,
+            "who has begun goes on"
+        );
     }
 
     #[test]

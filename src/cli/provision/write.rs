@@ -113,7 +113,11 @@ pub(in crate::cli) fn write_joining(
     } else {
         // The others know it by this certificate from now on, as after a renewal.
         write_file(&unfinished.certificate_key(), identity.to_bytes())?;
-        write_empty_state(&unfinished, member.id, listed.certificate, now)?;
+        // I8: far above each incarnation that the lost machine can begin unheard, which would displace this one at the others.
+        let incarnation = Incarnation { number: now.0, id: random()? };
+        let batch =
+            put_incarnation(put_owner(Batch::new(), member.id, listed.certificate), incarnation);
+        write_later_state(&unfinished, put_lost(batch), now)?;
         names.push("certificate.key".to_owned());
     }
     Keystore::create(&unfinished.keys(), member.id, &identity.to_bytes(), cluster, &[])

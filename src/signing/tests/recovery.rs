@@ -123,6 +123,25 @@ fn a_replaced_machine_counts_as_soon_as_its_certificate_is_accepted() {
 }
 
 #[test]
+fn a_machine_that_too_few_call_replaced_does_not_count_before_all_have_answered() {
+    let mut cluster = Cluster::new(3, 4);
+    cluster.tamper = Some(|message, from, _| {
+        if let Message::RecoveryAnswer(answer) = message
+            && let RecoveryBody::Given { replaced, .. } = &mut answer.body
+            && from == id(2)
+        {
+            replaced.insert(id(3), CertificatePin([9; 32]));
+        }
+    });
+    cluster.reboot(id(1));
+    cluster.join(id(1), &[id(2), id(3)]);
+    cluster.pass(Duration::from_secs(5));
+    assert!(!cluster.is_state_current(id(1)));
+    cluster.join(id(1), &[id(4)]);
+    assert!(cluster.is_state_current(id(1)), "one member alone stops nobody");
+}
+
+#[test]
 fn with_one_other_down_three_members_wait_for_it_and_five_do_not() {
     for mut cluster in all_kinds() {
         let (b, away) = (id(1), *cluster.members.last().unwrap());

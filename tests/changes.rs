@@ -210,13 +210,17 @@ fn a_machine_takes_the_place_of_a_lost_one_in_five_commands() {
         wait_done(&cluster, &[1, 2, 3]);
     });
     // The lost machine begins one at each start, also where nobody hears it.
-    let status = cluster.status(1);
-    let number = status["members"][2]["incarnation"]
-        .as_str()
-        .unwrap()
-        .split(|it: char| !it.is_ascii_digit())
-        .next();
-    assert!(number.unwrap().parse::<u64>().unwrap() > 1 << 32, "{status}");
+    let known = || {
+        Some(
+            cluster.status(1)["members"][2]["incarnation"]
+                .as_str()?
+                .split_once(':')?
+                .0
+                .parse::<u64>()
+                .unwrap(),
+        )
+    };
+    assert!(wait::some(PATIENCE, || cluster.log(1), known) > 1 << 32);
     cluster.kill(1);
     signs(&mut asker, height);
 }
@@ -235,8 +239,17 @@ fn a_machine_joins_members_of_which_one_was_replaced_twice() {
             "",
         );
         told(cluster.home(second), &["approve"], &new.number);
+        let done = |cluster: &Cluster| {
+            [1, 2, 3].map(|id| cluster.log(id).matches("the approved change is done").count())
+        };
+        let before = done(&cluster);
         new.start(&mut cluster, lost);
-        wait_done(&cluster, &[1, 2, 3]);
+        wait::until(
+            PATIENCE,
+            || cluster.log(lost),
+            || done(&cluster) == before.map(|count| count + 1),
+        );
+        cluster.wait_all_ready();
     }
     cluster.kill(1);
     signs(&mut asker, 2);

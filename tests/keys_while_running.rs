@@ -227,7 +227,8 @@ fn a_whole_key_enters_when_all_members_name_the_same() {
 
 #[test]
 fn a_key_that_a_member_offers_over_grpc_does_not_enter() {
-    let mut cluster = Cluster::new(Shape::new(2, 3));
+    let first = Asker::listen();
+    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&first.address()));
     let second = Second::new(&cluster);
     let (key, port) = (file_key("oracle", &second.path("second.json"), "ed25519"), ports::free());
     let settings = cluster.home(3).join("cosigner.toml");

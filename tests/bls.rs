@@ -99,7 +99,7 @@ fn a_key_of_berachain_enters_members_that_run_with_its_raw_bytes() {
     let path = |name: &str| cluster.directory().join(name).display().to_string();
     let mut asker = Asker::listen_for(BERACHAIN);
     asker.verify_with(key::write_throwaway_of(Algorithm::Bls12381, path("bera.json").as_ref()));
-    crate::support::secret::write(&cluster.directory().join("passphrase"), "eight or more letters");
+    crate::support::secret::write(cluster.directory().join("passphrase"), "eight or more letters");
     let (list, passphrase) =
         (cluster.home(1).join("cluster.toml"), ["--passphrase-file", &path("passphrase")]);
     let split = [

@@ -67,8 +67,8 @@ fn its_key_and_state_files_are_read_and_its_address_is_printed() {
     let init = ["init", "--backend", "file", "--path", &key, "--state-file", &state];
     assert_eq!(run(&directory.path().join("other"), &[&init[..], &chain].concat(), "").0, 2);
     secret::write(
-        &directory.path().join("mixed.json"),
-        &KEY.replace(ADDRESS, "g1jg8mtutu9khhfwc4nxmuhcpftf0pajdhfvsqf5"),
+        directory.path().join("mixed.json"),
+        KEY.replace(ADDRESS, "g1jg8mtutu9khhfwc4nxmuhcpftf0pajdhfvsqf5"),
     );
     let init = ["init", "--backend", "file", "--path", &path("mixed.json"), "--never-signed"];
     let (code, said) = run(&directory.path().join("other"), &[&init[..], &chain].concat(), "");

@@ -347,7 +347,7 @@ fn keys_of_berachain_and_gno_land_are_split() {
 
     let (mut machines, mut page) = (Machines::new(), Page::open("docs/gno.md"));
     crate::support::secret::write(
-        &machines.path("desk", "root/priv_validator_key.json"),
+        machines.path("desk", "root/priv_validator_key.json"),
         include_str!("gno/key.json"),
     );
     assert!(machines.run("desk", &page.take("cosigner split-key")).contains(" g1sgc5"));

@@ -46,6 +46,8 @@ pub(super) trait Dealings: Send {
     ) -> Result<(ClusterKey, KeyShare), CustodyError>;
 }
 
+type Parts<C> = BTreeMap<MemberId, SharePartIn<C>>;
+
 struct InGroup<C: Curve> {
     me: MemberId,
     chain: ChainId,
@@ -53,7 +55,7 @@ struct InGroup<C: Curve> {
     generation: u32,
     plan: PlanIn<C>,
     /// What this member deals; the parts are secret.
-    dealt: Option<(DealingIn<C>, BTreeMap<MemberId, SharePartIn<C>>)>,
+    dealt: Option<(DealingIn<C>, Parts<C>)>,
     transcript: Option<TranscriptIn<C>>,
 }
 

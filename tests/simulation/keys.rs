@@ -28,7 +28,10 @@ pub struct Dealt {
     pub key: Arc<ChainKey>,
 }
 
-static KEYS: LazyLock<Mutex<BTreeMap<(Shape, u16, bool), Dealt>>> = LazyLock::new(Mutex::default);
+/// Its shape, the members without a share, and whether it is a BLS key.
+type Kind = (Shape, u16, bool);
+
+static KEYS: LazyLock<Mutex<BTreeMap<Kind, Dealt>>> = LazyLock::new(Mutex::default);
 
 static IDENTITIES: LazyLock<BTreeMap<MemberId, Identity>> = LazyLock::new(|| {
     let make = |id| (MemberId::new(id).unwrap(), Identity::generate().unwrap());
@@ -57,7 +60,7 @@ pub fn dealt(plan: &Plan) -> Dealt {
     KEYS.lock().unwrap().entry(kind).or_insert_with(|| make(kind)).clone()
 }
 
-fn make((shape, others, is_bls): (Shape, u16, bool)) -> Dealt {
+fn make((shape, others, is_bls): Kind) -> Dealt {
     let listed = |id: u64| {
         let id = MemberId::new(id).unwrap();
         Member { id, address: format!("10.0.0.{id}:2222"), certificate: identity(id).pin() }

@@ -35,6 +35,7 @@ pub type Dealing = DealingIn<Ed25519>;
 pub type SharePart = SharePartIn<Ed25519>;
 /// [`TranscriptIn`] for Ed25519.
 pub type Transcript = TranscriptIn<Ed25519>;
+type Parts<C> = BTreeMap<MemberId, SharePartIn<C>>;
 
 /// Who deals what to whom. All members begin with the same plan.
 #[derive(Clone, Debug)]
@@ -141,7 +142,7 @@ impl<C: Curve> PlanIn<C> {
         me: MemberId,
         share: Option<&ShareIn<C>>,
         rng: &mut impl TryCryptoRng,
-    ) -> Result<(DealingIn<C>, BTreeMap<MemberId, SharePartIn<C>>), DkgError> {
+    ) -> Result<(DealingIn<C>, Parts<C>), DkgError> {
         // The constant term, then random coefficients up to the degree t − 1.
         let mut polynomial = Zeroizing::new(Vec::with_capacity(self.threshold.t().into()));
         polynomial.push(match (&self.source, share) {

@@ -94,8 +94,13 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
         ),
         chain.as_str(),
     )?;
+    write_key(args, &scalar, &public_key)
+}
+
+fn write_key(args: &Args, scalar: &[u8; 32], public_key: &PublicKey) -> Result<(), Failure> {
+    let chain = &args.chain_id;
     if public_key.algorithm() == Algorithm::Bls12381 {
-        write(&args.out, bls_key_file(&scalar, &public_key).as_bytes())?;
+        write(&args.out, bls_key_file(scalar, public_key).as_bytes())?;
         return crate::cli::print(&format!(
             "The key of chain {chain} is in {}, as CometBFT's priv_validator_key.json.\n\
              Whatever signs with it begins with the highest state of `cosigner state export`.\n",
@@ -105,7 +110,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
     let mut prefix = Zeroizing::new([0; 32]);
     getrandom::fill(&mut *prefix)
         .map_err(|why| Failure::failed(format!("no randomness from the system: {why}")))?;
-    let key = ExpandedKey::new(&scalar, &prefix);
+    let key = ExpandedKey::new(scalar, &prefix);
     write(&args.out, key.text.as_bytes())?;
     let out = shell(&args.out.display().to_string());
     let tmkms = match key.is_for_tmkms {

@@ -242,6 +242,20 @@ fn a_key_that_a_member_offers_over_grpc_does_not_enter() {
 }
 
 #[test]
+fn no_height_begins_a_key_that_waits_on_one_member() {
+    let cluster = Cluster::new(Shape::new(2, 3));
+    let second = Second::new(&cluster);
+    second.split(&cluster, &["--state-later"]);
+    let (file, passphrase) = (second.path("second/cosigner-3.share"), second.path("passphrase"));
+    let (code, said) = run(
+        cluster.home(3),
+        &["share", "import", &file, "--passphrase-file", &passphrase, "--state-height", "15"],
+        "",
+    );
+    assert!(code == 2 && said.contains("leave --state-height out"), "{said}");
+}
+
+#[test]
 fn a_member_that_has_lost_one_of_two_shares_starts_with_the_other() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     let second = Second::new(&cluster);

@@ -14,7 +14,7 @@ use crate::home::{Home, consensus_keys};
 use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest};
 use crate::ops::{Comparison, get_from};
 use crate::types::{ChainId, Height, HostPort, Hrs, PublicKey, members_and_verb};
-use crate::watermark::{Mark, Record, highest};
+use crate::watermark::{Elsewhere, Mark, Record, highest, peek};
 
 /// How to do without a file that is refused.
 const OTHERWISE: &str =
@@ -63,6 +63,12 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = waiting_key(home, args.chain_id.as_ref())?;
     let last = LastSigned::of(&chain, &args.mark(&chain, &key)?);
     check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref())?;
+    let stored = peek(&home.watermarks(), &chain, &key.id());
+    if stored.is_ok_and(|it| it.record.elsewhere() == Some(Elsewhere::HandedOver)) {
+        note(format_args!(
+            "this chain was handed over: approve on ALL other cosigners, also after it has begun. None follows by itself"
+        ));
+    }
     // In a script, the command itself is the operator's word.
     approve(home, chain, last, !io::stdin().is_terminal())
 }

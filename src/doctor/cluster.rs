@@ -220,7 +220,11 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
         }
         let mut limited = status.chains.iter().filter(|chain| chain.ceiling.is_some());
         if reason == "ceiling_reached" && limited.all(|chain| chain.awaits_begin()) {
-            return Finding::ok(READY, format!("{text}: its key waits for `cosigner begin`"));
+            return Finding::warning(
+                READY,
+                text,
+                "nothing yet: its key waits for `cosigner begin`",
+            );
         }
         if let Some(remedy) = reason.strip_prefix("no_key: ") {
             return Finding::warning(READY, "the running node has no key yet", remedy);

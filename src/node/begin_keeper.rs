@@ -257,23 +257,34 @@ impl BeginKeeper {
         Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))
     }
 
-    /// Takes back what has not been carried out. If all has, names a chain that has begun.
+    /// Takes back what has not been carried out here. Names a chain that has begun all the same, here or on another member.
     async fn withdraw(&self) -> ControlReply {
         let mut approved = self.approved.lock().await;
-        let (before, chains) = (approved.len(), self.chains().await.unwrap_or_default());
-        approved.retain(|chain, _| chains.get(chain).is_some_and(|own| !waits(own)));
-        match approved.iter().next().filter(|_| approved.len() == before) {
-            Some((chain, Approved { last, .. })) => {
-                let (by, needed) = (vec![self.me], chains.get(chain).map_or(0, needed));
-                ControlReply::Beginning(Beginning {
-                    chain: chain.clone(),
-                    last: last.clone(),
-                    by,
-                    needed,
-                })
+        let chains = self.chains().await.unwrap_or_default();
+        let has_begun = |chain: &ChainId| chains.get(chain).is_some_and(|own| !waits(own));
+        let withdrawn: Vec<_> = approved.extract_if(.., |chain, _| !has_begun(chain)).collect();
+        let too_late = |chain: &ChainId, it: &Approved, by| {
+            let needed = chains.get(chain).map_or(0, needed);
+            ControlReply::Beginning(Beginning {
+                chain: chain.clone(),
+                last: it.last.clone(),
+                by,
+                needed,
+            })
+        };
+        let here = approved.iter().next().map(|(chain, it)| too_late(chain, it, vec![self.me]));
+        drop(approved);
+        for (chain, it) in &withdrawn {
+            let Some(own) = chains.get(chain) else { continue };
+            let replies = self.ask_holders(chain, own).await.into_iter();
+            let by: Vec<MemberId> =
+                replies.filter(|(_, it)| it.signs.is_some()).map(|(member, _)| member).collect();
+            if !by.is_empty() {
+                return too_late(chain, it, by);
             }
-            None => ControlReply::Changed { changed: approved.len() < before },
         }
+        here.filter(|_| withdrawn.is_empty())
+            .unwrap_or(ControlReply::Changed { changed: !withdrawn.is_empty() })
     }
 
     /// The chains of this node, if its disk is proven to be current (I8).

@@ -135,7 +135,7 @@ fn elsewhere(
         own.into_iter().chain(serving.iter().copied()).any(|it| height(it) > left_out_at.flatten());
     let is_begun =
         away.iter().copied().chain(own).any(|it| it.mark().is_some_and(|it| it.fields().is_some()));
-    let go_on = !serving.is_empty() && can_sign && (has_signed || !is_begun);
+    let go_on = !serving.is_empty() && can_sign && (has_signed || (!is_begun && own.is_some()));
     (is_told(away.len()) && !go_on).then_some(Elsewhere::LeftOut)
 }
 
@@ -420,6 +420,9 @@ mod tests {
         let (threshold, raised) = (Threshold::new(2, 3).unwrap(), record("5?"));
         let told = [raised.clone(), Record::before_begin(NOW)].map(Told::from);
         assert_eq!(merge_records(None, &told, threshold, NOW), Some(record("5?|o")));
+        // Who waits may have adopted the mark of the other.
+        let adopted = [raised.clone(), record("5?|o")].map(Told::from);
+        assert_eq!(merge_records(None, &adopted, threshold, NOW), Some(record("5?|o")));
         assert_eq!(
             merge_records(Some(&raised), &told, threshold, NOW),
             None,

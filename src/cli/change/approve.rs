@@ -64,14 +64,17 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 fn withdraw(home: &Home) -> Result<(), Failure> {
     let state = begin::withdraw(home)?;
     if matches!(state, Withdrawn::Yes) {
-        return print("withdrawn: the key goes on waiting, unless enough other members approve\n");
+        return print(
+            "withdrawn: the key goes on waiting, unless enough other members approve. One may have begun already: start the old \
+             signer again only if `cosigner state show` says on every cosigner that the key waits\n",
+        );
     }
     match (ask(home, ChangeRequest::Withdraw)?, state) {
         (ControlReply::Changed { changed: true }, _) => print(
             "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it\n",
         ),
         (_, Withdrawn::TooLate(chain)) => Err(Failure::refused(format!(
-            "too late: chain {chain} has begun, and the cosigners sign. Do not start its old signer again"
+            "too late: chain {chain} has begun on a cosigner. Do not start its old signer again"
         ))),
         _ => print("nothing was approved here\n"),
     }

@@ -179,6 +179,12 @@ fn into_stopped(home: &Home, args: &Args, given: Option<Record>) -> Result<(), F
         if taken.serves(&head.chain) { Err(has_already(taken.root(), &head.chain)) } else { Ok(()) }
     };
     let Opened { head, content, list, key, share, first } = open(args, given.as_ref(), check)?;
+    // One member alone must not begin.
+    if given.is_some() && first.as_ref().is_some_and(Record::awaits_begin) {
+        return Err(Failure::usage(
+            "this key waits for `cosigner begin`, which takes the height: leave --state-height out",
+        ));
+    }
     let floor = given.map(Floor::Given).or(first.map(Floor::Begin)).unwrap_or(Floor::Unknown);
     let change = taken.plan(Addition {
         chain: &head.chain,

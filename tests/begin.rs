@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use crate::changes::{run, signs, started};
 use crate::findings::blocks::{Chain, serve};
-use crate::findings::found;
+use crate::findings::{edit, found};
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
 use crate::support::holders::{admit, all_reshare, told};
 use crate::support::states::Precommit;
-use crate::support::{key, ports, wait};
+use crate::support::{disk, key, ports, wait};
 
 const PATIENCE: Duration = Duration::from_secs(60);
 
@@ -144,6 +144,24 @@ fn an_approval_ends_with_its_process_and_a_member_that_was_down_follows() {
     it.cluster.wait_ready(3);
     it.cluster.kill(1);
     signs(&mut it.asker, LAST + 2);
+}
+
+#[test]
+fn a_start_that_fails_early_notes_an_image_from_before_the_begin() {
+    let mut it = Move::prepared(Shape::file(1));
+    let image = disk::snapshot(&mut it.cluster, 1, "state", "image");
+    told(it.cluster.home(1), &["begin", "--state-height", &LAST.to_string()], "");
+    it.assert_begun();
+    let cluster = &mut it.cluster;
+    cluster.terminate(1);
+    disk::put_back(cluster, 1, &image);
+    edit(cluster, 1, |text| format!("misspelt = 1\n{text}"));
+    cluster.start(1);
+    assert_eq!(cluster.wait_ended(1).code(), Some(2));
+    edit(cluster, 1, |text| text.replace("misspelt = 1\n", ""));
+    cluster.reboot(1);
+    cluster.start(1);
+    assert_eq!(cluster.wait_ended(1).code(), Some(3));
 }
 
 #[test]

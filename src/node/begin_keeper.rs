@@ -283,8 +283,7 @@ impl BeginKeeper {
                 return too_late(chain, it, by);
             }
         }
-        here.filter(|_| withdrawn.is_empty())
-            .unwrap_or(ControlReply::Changed { changed: !withdrawn.is_empty() })
+        here.unwrap_or(ControlReply::Changed { changed: !withdrawn.is_empty() })
     }
 
     /// The chains of this node, if its disk is proven to be current (I8).

@@ -40,8 +40,8 @@ pub fn note_older_disk(home: &Home) {
     let Ok(files) = Files::read(&home.watermarks()) else { return };
     let disk = files.sequences(0);
     let files = files.unconfigured_chains(&BTreeMap::new()).into_iter();
-    // Another home of this machine may have what is marked here.
-    for file in files.filter(|file| file.record.elsewhere().is_none()) {
+    // Another home of this machine may have what is marked here. But a key that waits would be begun a second time.
+    for file in files.filter(|it| it.record.elsewhere().is_none() || it.record.awaits_begin()) {
         let _ = judge(&BTreeMap::from([(file.chain, file.key)]), &written, &disk, home);
     }
 }

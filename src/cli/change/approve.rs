@@ -74,7 +74,7 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
             "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it\n",
         ),
         (_, Withdrawn::TooLate(chain)) => Err(Failure::refused(format!(
-            "too late: chain {chain} has begun on a cosigner. Do not start its old signer again"
+            "too late: chain {chain} has begun on a cosigner. Do not start its old signer again. Approvals for chains that still wait are withdrawn"
         ))),
         _ => print("nothing was approved here\n"),
     }

@@ -42,7 +42,7 @@ pub fn run(plan: &Plan<'_>) -> io::Result<Report> {
     let mut has_ended = false;
     for rule in RULES {
         if has_ended {
-            report.add(rule, Verdict::NotAsked, "the run has ended before".to_owned());
+            report.add(rule, Verdict::NotAsked, report::AFTER_THE_END.to_owned());
             continue;
         }
         let checked = (rule.check)(&mut session);

@@ -94,9 +94,9 @@ fn exit(report: &Report) -> Result<(), Failure> {
         lines.map(|line| line.rule).collect::<Vec<_>>().join(", ")
     };
     match (names(Verdict::Failed), names(Verdict::NotAsked)) {
-        _ if report.was_refused => {
-            Err(Failure::refused("the run has ended early: this may be a signer in use"))
-        }
+        (failed, _) if report.was_refused => Err(Failure::refused(format!(
+            "the run has ended at the rule {failed}: this may be a signer in use"
+        ))),
         (failed, _) if !failed.is_empty() => Err(Failure::failed(format!("failed: {failed}"))),
         (_, left) if !left.is_empty() => {
             Err(Failure::new(Exit::NotAsked, format!("nothing has failed, but not asked: {left}")))

@@ -74,7 +74,9 @@ fn not_signed(session: &mut Session<'_>, first: &Fields, second: &Fields) -> Che
                     named(first)
                 ));
             }
-            Outcome::Signed(_) => "answered with a signature of something else".to_owned(),
+            Outcome::Signed(_) => {
+                "not signed: the signature in the reply is not of this request".to_owned()
+            }
             Outcome::Refused { description, .. } => format!("refused: {description}"),
             Outcome::Unanswered(why) => format!("not answered: {why}"),
         };

@@ -10,6 +10,9 @@ use crate::types::{ChainId, printable};
 /// A signer's own words are cut here, in bytes.
 const LONGEST_SEEN: usize = 600;
 
+/// What is seen of the rules after one that has ended the run.
+pub(super) const AFTER_THE_END: &str = "the run has ended before";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verdict {
@@ -76,7 +79,9 @@ impl fmt::Display for Verdict {
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for Line { rule, verdict, seen, why, source } in &self.rules {
+        for Line { rule, verdict, seen, why, source } in
+            self.rules.iter().filter(|line| line.seen != AFTER_THE_END)
+        {
             writeln!(f, "{rule:<22}{verdict:<11}{seen}\n{:<33}why: {why} ({source})", "")?;
         }
         let [passed, failed, not_asked] =

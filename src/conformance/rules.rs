@@ -25,7 +25,7 @@ const CONFIG: &str = "CometBFT config/config.go";
 pub const RULES: &[Rule] = &[
     Rule {
         name: "public-key",
-        why: "a node that gets no key within 3 s does not start",
+        why: "a node does not start without its key, and no other key may be asked here",
         source: CLIENT,
         check: checks::public_key,
     },

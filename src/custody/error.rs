@@ -38,7 +38,8 @@ pub enum CustodyError {
     )]
     DifferentDealings,
     #[error(
-        "{} and this member have different editions of the member list (cluster.toml): run the same \
+        "{} and this member have different editions of the member list (cluster.toml). With several chains, an earlier release \
+         always seems to: update it first. Otherwise run the same \
          `cosigner member add` or `member remove` on all, or finish what was begun with the chains that differ. One that was \
          restored from before another chain was added has to become the same member again, in an empty home: `cosigner member replace`",
         name_members(.0)

@@ -135,7 +135,8 @@ fn elsewhere(
         own.into_iter().chain(serving.iter().copied()).any(|it| height(it) > left_out_at.flatten());
     let is_begun =
         away.iter().copied().chain(own).any(|it| it.mark().is_some_and(|it| it.fields().is_some()));
-    let go_on = !serving.is_empty() && can_sign && (has_signed || (!is_begun && own.is_some()));
+    let is_new = !is_begun && own.is_some();
+    let go_on = !serving.is_empty() && can_sign && (has_signed || is_new);
     (is_told(away.len()) && !go_on).then_some(Elsewhere::LeftOut)
 }
 

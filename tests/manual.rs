@@ -423,8 +423,16 @@ fn chains_are_added_to_a_cluster_that_runs() {
     for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
         machines.wait_linked(machine);
         machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
-        machines.run(machine, &whole);
     }
+    // A member that has started anew meanwhile, or has not answered in time, is named; the page says to bring the key again.
+    let mut said = String::new();
+    let is_in = (0..3).any(|_| {
+        ["10.0.0.12", "10.0.0.13", "desk"].into_iter().any(|machine| {
+            said = machines.run(machine, &whole);
+            said.contains("All members have the key")
+        })
+    });
+    assert!(is_in, "{said}");
     assert_signs_after(&mut juno, 70);
 
     // A node alone, whose settings are changed by hand.

@@ -366,6 +366,16 @@ fn a_signer_is_tested_in_ci() {
     );
 }
 
+/// A member that has started anew meanwhile, or has not answered in time, is named; the page says to bring the key again.
+fn name_on_all(machines: &mut Machines, command: &str) {
+    let mut said = String::new();
+    let is_in = ["10.0.0.12", "10.0.0.13", "desk"].repeat(3).into_iter().any(|machine| {
+        said = machines.run(machine, command);
+        said.contains("All members have the key")
+    });
+    assert!(is_in, "{said}");
+}
+
 #[test]
 fn chains_are_added_to_a_cluster_that_runs() {
     let (mut machines, mut hub) = set_up();
@@ -424,15 +434,7 @@ fn chains_are_added_to_a_cluster_that_runs() {
         machines.wait_linked(machine);
         machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
     }
-    // A member that has started anew meanwhile, or has not answered in time, is named; the page says to bring the key again.
-    let mut said = String::new();
-    let is_in = (0..3).any(|_| {
-        ["10.0.0.12", "10.0.0.13", "desk"].into_iter().any(|machine| {
-            said = machines.run(machine, &whole);
-            said.contains("All members have the key")
-        })
-    });
-    assert!(is_in, "{said}");
+    name_on_all(&mut machines, &whole);
     assert_signs_after(&mut juno, 70);
 
     // A node alone, whose settings are changed by hand.

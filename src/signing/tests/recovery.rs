@@ -101,18 +101,20 @@ fn after_a_reboot_one_round_trip_proves_it_where_all_others_are_up() {
     }
 }
 
+/// As the answer of member 2 reads while member 1 does not know the certificate of member 3.
+fn member_2_calls_3_replaced(message: &mut Message, from: MemberId) {
+    if let Message::RecoveryAnswer(answer) = message
+        && let RecoveryBody::Given { replaced, .. } = &mut answer.body
+        && from == id(2)
+    {
+        replaced.insert(id(3), CertificatePin([9; 32]));
+    }
+}
+
 #[test]
 fn a_replaced_machine_counts_as_soon_as_its_certificate_is_accepted() {
     let mut cluster = Cluster::new(2, 3);
-    // As the answer of member 2 reads while member 1 does not know the certificate of member 3.
-    cluster.tamper = Some(|message, from, _| {
-        if let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { replaced, .. } = &mut answer.body
-            && from == id(2)
-        {
-            replaced.insert(id(3), CertificatePin([9; 32]));
-        }
-    });
+    cluster.tamper = Some(|message, from, _| member_2_calls_3_replaced(message, from));
     cluster.reboot(id(1));
     cluster.join(id(1), &[id(2), id(3)]);
     cluster.pass(Duration::from_secs(5));
@@ -125,14 +127,7 @@ fn a_replaced_machine_counts_as_soon_as_its_certificate_is_accepted() {
 #[test]
 fn a_machine_that_too_few_call_replaced_does_not_count_before_all_have_answered() {
     let mut cluster = Cluster::new(3, 4);
-    cluster.tamper = Some(|message, from, _| {
-        if let Message::RecoveryAnswer(answer) = message
-            && let RecoveryBody::Given { replaced, .. } = &mut answer.body
-            && from == id(2)
-        {
-            replaced.insert(id(3), CertificatePin([9; 32]));
-        }
-    });
+    cluster.tamper = Some(|message, from, _| member_2_calls_3_replaced(message, from));
     cluster.reboot(id(1));
     cluster.join(id(1), &[id(2), id(3)]);
     cluster.pass(Duration::from_secs(5));

@@ -16,6 +16,7 @@
 //! signed with the shares that are gone.
 
 mod adopt;
+mod begin;
 mod call;
 mod ceremony;
 mod change;
@@ -26,6 +27,7 @@ mod member;
 mod secret;
 
 pub use adopt::{Adoption, Brought, Past, PublicShard, Shard};
+pub use begin::{ApprovedStates, BeginReplies, BeginReply};
 pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;

@@ -1,7 +1,5 @@
-//! Chains that wait for their old signer to stop, until they begin.
-//!
-//! A member begins with the state that its own operator has approved, as soon as enough members to sign have the same word from theirs.
-//! The others follow those that sign, as they would in a state recovery. An approval is in memory only: an old one never comes back.
+//! Chains that wait for their old signer to stop, until they begin: asks the other members, and tells the engine what
+//! [`ApprovedStates`] decides.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -16,10 +14,10 @@ use tracing::info;
 use super::control_socket::ControlReply;
 use super::event::Event;
 use super::share_calls::{self, OtherMembers};
-use crate::custody::{Bytes, LastSigned};
+use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned};
 use crate::signing::{ChainSnapshot, Input, Starting};
-use crate::types::{ChainId, Hrs, KeyId, MemberId, Threshold};
-use crate::watermark::{Record, Stored, Told};
+use crate::types::{ChainId, KeyId, MemberId, Threshold};
+use crate::watermark::Record;
 
 /// How often the others are asked while a chain waits.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
@@ -60,15 +58,6 @@ pub(super) enum BeginCall {
     HasBegun(ChainId),
 }
 
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub(super) struct BeginReply {
-    /// The state that its operator has approved.
-    approved: Option<LastSigned>,
-    /// Its record, if it signs for the chain.
-    signs: Option<Bytes>,
-}
-
 pub(super) struct BeginKeeper {
     me: MemberId,
     keys: BTreeMap<ChainId, KeyId>,
@@ -76,35 +65,18 @@ pub(super) struct BeginKeeper {
     /// `None` for a node alone.
     others: Option<OtherMembers>,
     /// Held until the engine has been told: a withdrawal comes before that, or too late.
-    approved: Mutex<BTreeMap<ChainId, Approved>>,
+    approved: Mutex<ApprovedStates>,
     has_approval: Notify,
     /// The chains whose validators are not dialled: they could take this signer instead of the old one.
     pub(super) not_dialled: watch::Sender<BTreeSet<ChainId>>,
-}
-
-struct Approved {
-    last: LastSigned,
-    /// The chain has begun here. Other operators are still shown the state; this member never begins with it again.
-    is_used: bool,
 }
 
 fn waits(chain: &ChainSnapshot) -> bool {
     chain.record.as_ref().is_some_and(|record| record.elsewhere().is_some())
 }
 
-/// The last signature that this member knows of.
-fn recorded(chain: &ChainSnapshot) -> Option<Hrs> {
-    chain.record.as_ref().filter(|record| !record.awaits_begin())?.hrs()
-}
-
 fn needed(chain: &ChainSnapshot) -> u16 {
     chain.threshold.map_or(u16::MAX, Threshold::t)
-}
-
-/// Those that have approved this state, or sign already.
-fn in_favour(last: &LastSigned, replies: &BTreeMap<MemberId, BeginReply>) -> Vec<MemberId> {
-    let agrees = |it: &BeginReply| it.signs.is_some() || it.approved.as_ref() == Some(last);
-    replies.iter().filter(|(_, it)| agrees(it)).map(|(member, _)| *member).collect()
 }
 
 impl BeginKeeper {
@@ -145,11 +117,10 @@ impl BeginKeeper {
                     self.look(chain, own).await;
                     continue;
                 }
-                self.approved.lock().await.entry(chain.clone()).and_modify(|it| it.is_used = true);
+                self.approved.lock().await.note_begun(chain);
                 if self.not_dialled.borrow().contains(chain) {
                     let since = *begun_at.entry(chain.clone()).or_insert_with(Instant::now);
-                    let have_all =
-                        self.ask_holders(chain, own).await.values().all(|it| it.signs.is_some());
+                    let have_all = self.ask_holders(chain, own).await.do_all_sign();
                     if have_all || since.elapsed() >= FOLLOWING {
                         info!(%chain, "the chain has begun: dialling its validators");
                         self.not_dialled.send_modify(|all| drop(all.take(chain)));
@@ -167,15 +138,10 @@ impl BeginKeeper {
     /// Begins a chain that waits, if the others are far enough.
     async fn look(&self, chain: &ChainId, own: &ChainSnapshot) {
         let replies = self.ask_holders(chain, own).await;
-        let told = replies.values().filter_map(|it| Stored::from_bytes(&it.signs.as_ref()?.0));
-        let told = told.filter(|it| it.chain == *chain && self.keys.get(chain) == Some(&it.key));
-        let told = told.map(|it| Told::from(it.record)).collect();
+        let told = self.keys.get(chain).map(|key| replies.records(chain, key)).unwrap_or_default();
         let approved = self.approved.lock().await;
-        let is_enough =
-            |last: &&LastSigned| in_favour(last, &replies).len() + 1 >= needed(own).into();
-        let own_word = approved.get(chain).filter(|it| !it.is_used).map(|it| &it.last);
-        let input = match own_word.filter(is_enough) {
-            Some(last) => Input::Begin(chain.clone(), last.mark(chain), told),
+        let input = match approved.agreed(chain, &replies, needed(own)) {
+            Some(last) => Input::Begin(chain.clone(), last, told),
             None => Input::Follow(chain.clone(), told),
         };
         // Nobody takes it if this node is stopping.
@@ -184,16 +150,8 @@ impl BeginKeeper {
 
     pub(super) async fn answer(&self, BeginCall::HasBegun(chain): BeginCall) -> Option<BeginReply> {
         let own = self.chains().await.ok()?.remove(&chain)?;
-        let signs = !waits(&own) && own.unable.is_none();
-        let approved = self
-            .approved
-            .lock()
-            .await
-            .get(&chain)
-            .filter(|it| signs || !it.is_used)
-            .map(|it| it.last.clone());
-        let stored = Stored { key: *self.keys.get(&chain)?, chain, seq: 0, record: own.record? };
-        Some(BeginReply { approved, signs: stored.to_bytes().ok().filter(|_| signs).map(Bytes) })
+        let (key, is_able) = (*self.keys.get(&chain)?, own.unable.is_none());
+        Some(self.approved.lock().await.reply(&chain, key, own.record?, is_able))
     }
 
     pub(super) async fn request(&self, request: BeginRequest) -> ControlReply {
@@ -210,10 +168,8 @@ impl BeginKeeper {
         for (chain, own) in self.chains().await.into_iter().flatten().filter(|(_, own)| waits(own))
         {
             let replies = self.ask_holders(&chain, &own).await;
-            let approved = replies.values().filter_map(|it| it.approved.clone());
-            let highest = approved.max_by_key(|last| last.hrs);
-            if let Some(last) = highest.filter(|last| Some(last.hrs) >= recorded(&own)) {
-                let by = in_favour(&last, &replies);
+            if let Some(last) = replies.highest_approved(own.record.as_ref()).cloned() {
+                let by = replies.in_favour(&last);
                 return ControlReply::Beginning(Beginning {
                     chain,
                     last,
@@ -238,21 +194,19 @@ impl BeginKeeper {
                 last.hrs
             ));
         }
-        if let Some(recorded) = recorded(&own).filter(|recorded| last.hrs < *recorded) {
-            return Err(format!(
-                "this member knows of a later signature than {}: {recorded}. Give the state of the signer that was used last, or \
-                 --state-height with a height that the chain has not reached",
-                last.hrs
-            ));
-        }
-        let mut by = in_favour(&last, &self.ask_holders(&chain, &own).await);
+        let mut by = self.ask_holders(&chain, &own).await.in_favour(&last);
         by.push(self.me);
         by.sort_unstable();
+        let approved =
+            self.approved.lock().await.approve(&chain, last.clone(), own.record.as_ref());
+        approved.map_err(|later| {
+            format!(
+                "this member knows of a later signature than {}: {later}. Give the state of the signer that was used last, or \
+                 --state-height with a height that the chain has not reached",
+                last.hrs
+            )
+        })?;
         info!(%chain, last = %last.hrs, "the state of the old signer is approved");
-        self.approved
-            .lock()
-            .await
-            .insert(chain.clone(), Approved { last: last.clone(), is_used: false });
         self.has_approval.notify_one();
         Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))
     }
@@ -262,25 +216,23 @@ impl BeginKeeper {
         let mut approved = self.approved.lock().await;
         let chains = self.chains().await.unwrap_or_default();
         let has_begun = |chain: &ChainId| chains.get(chain).is_some_and(|own| !waits(own));
-        let withdrawn: Vec<_> = approved.extract_if(.., |chain, _| !has_begun(chain)).collect();
-        let too_late = |chain: &ChainId, it: &Approved, by| {
+        let withdrawn = approved.withdraw(has_begun);
+        let too_late = |chain: &ChainId, last: &LastSigned, by| {
             let needed = chains.get(chain).map_or(0, needed);
             ControlReply::Beginning(Beginning {
                 chain: chain.clone(),
-                last: it.last.clone(),
+                last: last.clone(),
                 by,
                 needed,
             })
         };
-        let here = approved.iter().next().map(|(chain, it)| too_late(chain, it, vec![self.me]));
+        let here = approved.iter().next().map(|(chain, last)| too_late(chain, last, vec![self.me]));
         drop(approved);
-        for (chain, it) in &withdrawn {
+        for (chain, last) in &withdrawn {
             let Some(own) = chains.get(chain) else { continue };
-            let replies = self.ask_holders(chain, own).await.into_iter();
-            let by: Vec<MemberId> =
-                replies.filter(|(_, it)| it.signs.is_some()).map(|(member, _)| member).collect();
+            let by = self.ask_holders(chain, own).await.signing();
             if !by.is_empty() {
-                return too_late(chain, it, by);
+                return too_late(chain, last, by);
             }
         }
         here.unwrap_or(ControlReply::Changed { changed: !withdrawn.is_empty() })
@@ -296,11 +248,7 @@ impl BeginKeeper {
     }
 
     /// What the other holders of a chain's key say that answer.
-    async fn ask_holders(
-        &self,
-        chain: &ChainId,
-        own: &ChainSnapshot,
-    ) -> BTreeMap<MemberId, BeginReply> {
+    async fn ask_holders(&self, chain: &ChainId, own: &ChainSnapshot) -> BeginReplies {
         let call = BeginCall::HasBegun(chain.clone());
         let ask = async |member: MemberId| {
             let reply: Option<BeginReply> =
@@ -308,6 +256,6 @@ impl BeginKeeper {
             Some((member, reply?))
         };
         let holders = own.holders.iter().copied().filter(|member| *member != self.me);
-        join_all(holders.map(ask)).await.into_iter().flatten().collect()
+        BeginReplies(join_all(holders.map(ask)).await.into_iter().flatten().collect())
     }
 }

@@ -11,6 +11,7 @@ mod simulation {
     #![allow(unreachable_pub, reason = "every test binary is a crate of its own")]
     #![allow(missing_docs, reason = "what is not plain from its name says so")]
 
+    pub mod begin;
     pub mod calm;
     pub mod checks;
     pub mod commands;

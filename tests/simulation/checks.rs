@@ -181,7 +181,7 @@ impl World {
             let promise = "a whole key is used when a majority has approved it in one session (I7)";
             self.broke(promise, Some(hrs.clone()));
         }
-        let result = self.oracle.sign(&hrs, &content);
+        let result = self.oracle.is_ours(&hrs).and_then(|()| self.oracle.sign(&hrs, &content));
         self.keeps(result, &hrs);
     }
 

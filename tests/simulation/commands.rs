@@ -5,7 +5,7 @@ use cosigner::watermark::{BootRecord, Elsewhere, FileError, Record, Tag, Waterma
 
 use super::home::forget_memory;
 use super::keys::chain;
-use super::plan::MS;
+use super::plan::{MS, Trouble};
 use super::start::owner;
 use super::world::{Event, Pid, World};
 
@@ -20,8 +20,9 @@ pub struct HandOver {
 impl World {
     /// `state raise`, above the chain.
     pub fn raise(&mut self) {
-        // After an export that would say that the other signer has stopped, as the command warns.
-        if self.hand_over.has_begun && self.hand_over.ceiling.is_none() {
+        // After an export, or while the old signer signs, that would say that the other signer has stopped, as the command warns.
+        let is_exported = self.hand_over.has_begun && self.hand_over.ceiling.is_none();
+        if is_exported || (self.has(Trouble::OldSigner) && self.old_signer.last.is_none()) {
             return;
         }
         let (member, above) = (self.any_member(), self.rng.between(1, 3));

@@ -68,6 +68,7 @@ figures! {
     rejoined: "states made anew",
     trusted: "disks trusted",
     handed_over_keys: "keys handed over to another signer",
+    begun_keys: "keys that began after their old signer",
     shares_renewed: "changes of shares finished",
     holders_changed: "of them with other holders",
     leaders: "changes of leader",

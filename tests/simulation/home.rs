@@ -119,12 +119,17 @@ pub struct Copy {
 
 impl Home {
     /// A member that has never signed.
-    pub fn new(dir: PathBuf, member: MemberId, dealt: &Dealt, own: Incarnation) -> Self {
+    pub fn new(
+        dir: PathBuf,
+        member: MemberId,
+        dealt: &Dealt,
+        first: &Record,
+        own: Incarnation,
+    ) -> Self {
         fs::create_dir(&dir).unwrap();
         let (keys, key) = (KeyShares::new(member, dealt), dealt.key.id);
         if keys.is_served {
-            let record = Record::never_signed(UnixMillis(1_700_000_000_000));
-            WatermarkFile::create(&dir, chain(), &key, &record).unwrap();
+            WatermarkFile::create(&dir, chain(), &key, first).unwrap();
         }
         let incarnations = StoredIncarnations::new(own, false);
         Self { member, dir, incarnations, keys, unseen_writes: 0, key }

@@ -42,6 +42,8 @@ pub struct Oracle {
     approvals: BTreeMap<(String, String), BTreeSet<MemberId>>,
     /// Another signer has the key, too: for all heights above this.
     pub elsewhere_above: Option<i64>,
+    /// Another signer has had it for all heights up to this.
+    pub elsewhere_up_to: Option<i64>,
     /// Members whose disks went back at some time.
     pub rolled: BTreeSet<MemberId>,
     /// What was last on each home's disk; nothing where it may be anything.
@@ -73,6 +75,7 @@ impl Oracle {
             spent: BTreeMap::new(),
             approvals: BTreeMap::new(),
             elsewhere_above: None,
+            elsewhere_up_to: None,
             rolled: BTreeSet::new(),
             on_disk: BTreeMap::new(),
             damaged: BTreeSet::new(),
@@ -161,7 +164,7 @@ impl Oracle {
         givers.insert(member);
         let missing = |id: &&MemberId| !givers.contains(id) && lawless != Some(**id);
         if ordered.set.signers.keys().find(missing).is_none() {
-            self.stays_below(hrs)?;
+            self.is_ours(hrs)?;
             Self::one(&mut self.completed, hrs, content, "two contents are never complete")?;
         }
         Ok(())
@@ -234,7 +237,7 @@ impl Oracle {
         if givers.len() + usize::from(self.lawless.is_some()) < self.needed {
             return Ok(());
         }
-        self.stays_below(hrs)?;
+        self.is_ours(hrs)?;
         Self::one(&mut self.completed, hrs, content, "two contents are never complete")
     }
 
@@ -263,10 +266,16 @@ impl Oracle {
     }
 
     /// Nothing that another signer signs, too.
-    fn stays_below(&self, hrs: &str) -> Result<(), String> {
+    ///
+    /// # Errors
+    /// The promise that it breaks.
+    pub fn is_ours(&self, hrs: &str) -> Result<(), String> {
         let height: i64 = hrs.split('/').next().unwrap().parse().unwrap();
-        match self.elsewhere_above {
-            Some(ceiling) if height > ceiling => {
+        match (self.elsewhere_up_to, self.elsewhere_above) {
+            (Some(last), _) if height <= last => {
+                Err("nothing is signed at the heights of the old signer".to_owned())
+            }
+            (_, Some(ceiling)) if height > ceiling => {
                 Err(format!("nothing is signed above {ceiling}, where another signer signs"))
             }
             _ => Ok(()),

@@ -156,6 +156,8 @@ pub enum Trouble {
     LoseMachine,
     /// All members get a ceiling or export their state, one after the other, and then another signer begins.
     HandOver,
+    /// The key waits at first, while another signer signs with it. That one stops, and the operators approve its state.
+    OldSigner,
 }
 
 impl Plan {
@@ -179,6 +181,9 @@ impl Plan {
         ]);
         // Rarely: it costs three times as much to compute.
         let shape = if rng.chance(15) { Shape::Shares(4, 6) } else { shape };
+        if shape.n() > 1 && seed % 20 == 11 {
+            return Self::with_old_signer(seed, shape, rng);
+        }
         let cheat = Self::draw_cheat(shape, &mut rng);
         if !shape.is_whole() && cheat.is_none() && rng.chance(500) {
             return Self::with_other_holders(seed, shape, rng);
@@ -259,11 +264,28 @@ impl Plan {
         }
     }
 
-    /// A cluster that hands its key over, and lives long enough for several disks to go back.
+    /// A cluster that hands its key over.
     fn with_hand_over(seed: u64, shape: Shape, rng: Rng) -> Self {
+        let mut plan = Self::with_same_holders(seed, shape, rng);
+        plan.troubles.push(Trouble::HandOver);
+        plan
+    }
+
+    /// A cluster that takes a key over; the holders of half of those with shares change meanwhile.
+    fn with_old_signer(seed: u64, shape: Shape, mut rng: Rng) -> Self {
+        let mut plan = match !shape.is_whole() && rng.chance(500) {
+            true => Self::with_other_holders(seed, shape, rng),
+            false => Self::with_same_holders(seed, shape, rng),
+        };
+        plan.troubles.retain(|it| *it != Trouble::HandOver);
+        plan.troubles.push(Trouble::OldSigner);
+        plan
+    }
+
+    /// A cluster that lives long enough for several disks to go back.
+    fn with_same_holders(seed: u64, shape: Shape, rng: Rng) -> Self {
         let mut plan = Self::with_other_holders(seed, shape, rng);
         plan.troubles.retain(|it| ![Trouble::Holders, Trouble::LoseMachine].contains(it));
-        plan.troubles.push(Trouble::HandOver);
         let skews = vec![10_000_000; shape.n().into()];
         Self { shape, others: 0, skews, active: plan.active + 3 * SECOND, ..plan }
     }

@@ -2,9 +2,12 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use cosigner::custody::ApprovedStates;
+
+use super::begin::begin_keeper;
 use super::disk::Fate;
 use super::home::forget_memory;
-use super::plan::MS;
+use super::plan::{MS, Trouble};
 use super::share_maker::share_maker;
 use super::start::{Beginning, Begun, NotBegun};
 use super::world::{Event, Pid, Process, World};
@@ -94,6 +97,7 @@ impl World {
             replica,
             serves,
             maker: share_maker(member, pid, serves, &self.tasks.outside),
+            approved: ApprovedStates::default(),
             timer_at: 0,
             key_uses: VecDeque::new(),
             tasks: VecDeque::new(),
@@ -116,6 +120,9 @@ impl World {
         self.begin_write(pid);
         self.set_timer(pid);
         self.dial_all(pid);
+        if serves && self.has(Trouble::OldSigner) {
+            self.spawn(pid, begin_keeper(pid, member, self.tasks.outside.clone()));
+        }
         let leader = self.validators.leader;
         let delay = self.rng.below(300 * MS);
         self.after(delay, Event::Leader { pid, leader });

@@ -49,20 +49,33 @@ impl Peers for OtherMembers {
 type Answered = Promise<Result<CallReply, String>>;
 
 impl World {
-    fn call(&mut self, pid: Pid, to: MemberId, call: Call, promise: Answered) {
-        let process = &self.processes[&pid];
+    /// The link over which a process reaches a member now, and that member's side of it.
+    pub fn link_to(&self, pid: Pid, to: MemberId) -> Option<(usize, usize)> {
         let hears = |conn: &usize| {
             let [one, other] = [0, 1].map(|side| self.conns[*conn].ends[side].pid);
             let is_parted = self.is_blocked(one, other) || self.is_blocked(other, one);
             !self.conns[*conn].is_closed && !is_parted
         };
-        let Some(conn) = process.links.get(&to).copied().filter(hears) else {
+        let conn = self.processes[&pid].links.get(&to).copied().filter(hears)?;
+        Some((conn, usize::from(self.conns[conn].ends[0].pid == pid)))
+    }
+
+    /// I8: a superseded process neither asks nor answers.
+    pub fn is_superseded(&self, called: Pid, (from, caller): (MemberId, &Snapshot)) -> bool {
+        let process = &self.processes[&called];
+        let own = process.engine.snapshot();
+        own.incarnations.get(&from) > Some(&caller.incarnation)
+            || caller.incarnations.get(&process.member) > Some(&own.incarnation)
+    }
+
+    fn call(&mut self, pid: Pid, to: MemberId, call: Call, promise: Answered) {
+        let Some((conn, side)) = self.link_to(pid, to) else {
             return self.keep_later(MS, promise, Err("cannot be reached".to_owned()));
         };
+        let process = &self.processes[&pid];
         let (from, snapshot) = (process.member, process.engine.snapshot());
         let late = Err("has not answered in time".to_owned());
         self.keep_later(PATIENCE, promise.clone(), late);
-        let side = usize::from(self.conns[conn].ends[0].pid == pid);
         self.pass(conn, side, move |world| {
             let other = world.conns[conn].ends[side].pid;
             world.answer_call(other, (from, &snapshot), call, (conn, 1 - side, promise));
@@ -78,10 +91,7 @@ impl World {
         (conn, side, promise): (usize, usize, Answered),
     ) {
         let Some(process) = self.processes.get(&pid) else { return };
-        // I8: a superseded process neither asks nor answers.
-        let own = process.engine.snapshot();
-        let is_superseded = own.incarnations.get(&from) > Some(&caller.incarnation)
-            || caller.incarnations.get(&process.member) > Some(&own.incarnation);
+        let is_superseded = self.is_superseded(pid, (from, caller));
         let (maker, outside) = (Arc::clone(&process.maker), self.tasks.outside.clone());
         self.spawn(pid, async move {
             let reply = match is_superseded {

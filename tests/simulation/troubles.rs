@@ -51,7 +51,7 @@ impl World {
                 }
             }
             // The operator's, at his own time.
-            Trouble::Reshare | Trouble::Holders => {}
+            Trouble::Reshare | Trouble::Holders | Trouble::OldSigner => {}
             Trouble::Lies => self.lie(),
             Trouble::Raise => self.raise(),
             Trouble::TrustDisk => self.trust_disk(),
@@ -63,7 +63,7 @@ impl World {
         self.after(next, Event::Trouble);
     }
 
-    fn any_process(&mut self) -> Option<Pid> {
+    pub fn any_process(&mut self) -> Option<Pid> {
         let pids: Vec<Pid> = self.processes.keys().copied().collect();
         (!pids.is_empty()).then(|| self.rng.pick(&pids))
     }

@@ -7,12 +7,15 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cosigner::backend::Approved;
+use cosigner::custody::ApprovedStates;
 use cosigner::privval::RawAllowed;
 use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::Settled;
 use cosigner::signing::{Engine, Input, Task};
 use cosigner::types::{MemberId, UnixMillis};
+use cosigner::watermark::Record;
 
+use super::begin::OldSigner;
 use super::commands::HandOver;
 use super::figures::Figures;
 use super::home::{Copy, Home};
@@ -70,6 +73,7 @@ pub struct Process {
     /// Whether it signs for the chain.
     pub serves: bool,
     pub maker: Arc<ShareMaker>,
+    pub approved: ApprovedStates,
     pub timer_at: Micros,
     pub key_uses: VecDeque<KeyUse>,
     pub tasks: VecDeque<Task>,
@@ -177,6 +181,7 @@ pub struct World {
     pub tasks: Tasks,
     pub operator: Operator,
     pub hand_over: HandOver,
+    pub old_signer: OldSigner,
     pub homes: Vec<Home>,
     pub machines: Vec<Machine>,
     pub seats: Vec<Seat>,
@@ -205,10 +210,14 @@ impl World {
     pub fn new(plan: Plan, root: PathBuf, story: Story) -> Self {
         let mut rng = Rng::new(plan.seed ^ 0x5eed);
         let dealt = dealt(&plan);
+        let first = match plan.troubles.contains(&Trouble::OldSigner) {
+            true => Record::before_begin(UnixMillis(1_700_000_000_000)),
+            false => Record::never_signed(UnixMillis(1_700_000_000_000)),
+        };
         let (mut homes, mut machines, mut seats) = (Vec::new(), Vec::new(), Vec::new());
         for (index, member) in plan.members().into_iter().enumerate() {
             let dir = root.join(format!("home-{member}"));
-            homes.push(Home::new(dir, member, &dealt, rng.incarnation(1)));
+            homes.push(Home::new(dir, member, &dealt, &first, rng.incarnation(1)));
             let boot_records = root.join(format!("run-{member}"));
             machines.push(Machine { boot_records, skew_ms: plan.skews[index] });
             seats.push(Seat {
@@ -236,6 +245,7 @@ impl World {
             tasks: Tasks::default(),
             operator: Operator::default(),
             hand_over: HandOver::default(),
+            old_signer: OldSigner::default(),
             homes,
             machines,
             seats,
@@ -281,6 +291,9 @@ impl World {
         if self.has(Trouble::Reshare) || self.has(Trouble::Holders) {
             let at = self.rng.between(300, 600) * MS;
             self.after(at, Event::Operate);
+        }
+        if self.has(Trouble::OldSigner) {
+            self.set_out_beside_old_signer();
         }
         let active = self.plan.active;
         self.after(active, Event::Calm);

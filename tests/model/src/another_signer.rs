@@ -7,9 +7,6 @@
 mod cases;
 mod steps;
 
-use crate::small::{Expected, Options};
-use cases::{Case, cases, missed};
-
 type Member = usize;
 type Height = u8;
 
@@ -97,27 +94,6 @@ impl List {
 
     const fn may_stop(&self) -> usize {
         self.members.len() - self.threshold
-    }
-}
-
-/// What can be taken out.
-pub fn conditions() -> impl Iterator<Item = Condition> {
-    missed().into_iter().map(|(condition, _)| condition)
-}
-
-/// Searches every case to the end.
-pub fn check(options: &Options) {
-    for Case { name, protocol } in cases() {
-        options.run("-", name, Expected::Holds, |_| protocol);
-    }
-}
-
-/// Searches every case, then one without each condition.
-pub fn run(options: &Options) {
-    check(options);
-    for (condition, Case { name, protocol }) in missed() {
-        let protocol = AnotherSigner { without: Some(condition), ..protocol };
-        options.run(&format!("{condition:?}"), name, Expected::Missed, |_| protocol);
     }
 }
 

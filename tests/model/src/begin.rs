@@ -8,9 +8,6 @@ mod cases;
 mod state;
 mod steps;
 
-use crate::small::{Expected, Options};
-use cases::{Case, cases, missed};
-
 type Height = u8;
 
 /// The mark of a member that waits, and the first signature of the old signer.
@@ -60,27 +57,6 @@ pub struct Begin {
     pub restarts: u8,
     pub fault: Option<Fault>,
     pub without: Option<Condition>,
-}
-
-/// What can be taken out.
-pub fn conditions() -> impl Iterator<Item = Condition> {
-    missed().into_iter().map(|(condition, _)| condition)
-}
-
-/// Searches every case to the end.
-pub fn check(options: &Options) {
-    for Case { name, protocol } in cases() {
-        options.run("-", name, Expected::Holds, |_| protocol);
-    }
-}
-
-/// Searches every case, then one without each condition.
-pub fn run(options: &Options) {
-    check(options);
-    for (condition, Case { name, protocol }) in missed() {
-        let protocol = Begin { without: Some(condition), ..protocol };
-        options.run(&format!("{condition:?}"), name, Expected::Missed, |_| protocol);
-    }
 }
 
 impl Begin {

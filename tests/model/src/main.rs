@@ -23,11 +23,13 @@ mod witness;
 use std::process::ExitCode;
 use std::time::Instant;
 
+use another_signer::AnotherSigner;
+use begin::Begin;
 use clusters::{Cluster, Part, clusters};
 use guards::{Expected, Guard, guards};
 use properties::NOT_STUCK;
 use search::{Limits, Searched, Seen, search};
-use small::Options;
+use small::{Cases as _, Options};
 
 const HELP: &str = "\
 Searches every state that a small cluster of cosigners can reach, in the model of the rule and the fence (docs/restarts.md).
@@ -115,17 +117,17 @@ fn main() -> ExitCode {
             let clusters = check(&arguments, Part::Check);
             clusters.and(small(&arguments, |options| {
                 handover::check(handover::quick(), options);
-                another_signer::check(options);
+                AnotherSigner::check(options);
                 approval::check(options);
-                begin::check(options);
+                Begin::check(options);
             }))
         }
         "deep" => check(&arguments, Part::Deep),
         "mutations" => mutations(&arguments),
         "handover" => small(&arguments, handover::run),
-        "signer" => small(&arguments, another_signer::run),
+        "signer" => small(&arguments, AnotherSigner::run),
         "approval" => small(&arguments, approval::run),
-        "begin" => small(&arguments, begin::run),
+        "begin" => small(&arguments, Begin::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -137,9 +139,9 @@ fn main() -> ExitCode {
     let are_listed = [
         list::is_complete("fence", guards().iter().map(|guard| guard.mutation)),
         list::is_complete("handover", handover::conditions()),
-        list::is_complete("another-signer", another_signer::conditions()),
+        list::is_complete("another-signer", AnotherSigner::conditions()),
         list::is_complete("approval", approval::conditions()),
-        list::is_complete("begin", begin::conditions()),
+        list::is_complete("begin", Begin::conditions()),
     ];
     let held = is_right && count > 0 && are_listed == [true; 5];
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }

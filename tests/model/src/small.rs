@@ -17,6 +17,52 @@ pub enum Expected {
     Missed,
 }
 
+#[derive(Clone, Copy)]
+pub struct Case<P> {
+    pub name: &'static str,
+    pub protocol: P,
+}
+
+/// A protocol with a list of cases, and conditions that can be taken out.
+pub trait Cases:
+    Model<
+        State: Clone + Debug + Hash + PartialEq + Send + Sync,
+        Action: Clone + Debug + Display + PartialEq,
+    > + Copy
+    + Send
+    + Sync
+    + 'static
+{
+    type Condition: Copy + Debug;
+
+    fn cases() -> Vec<Case<Self>>;
+
+    /// Each condition, with a case that holds only with it.
+    fn missed() -> Vec<(Self::Condition, Case<Self>)>;
+
+    fn without(self, condition: Self::Condition) -> Self;
+
+    fn conditions() -> impl Iterator<Item = Self::Condition> {
+        Self::missed().into_iter().map(|(condition, _)| condition)
+    }
+
+    /// Searches every case to the end.
+    fn check(options: &Options) {
+        for Case { name, protocol } in Self::cases() {
+            options.run("-", name, Expected::Holds, |_| protocol);
+        }
+    }
+
+    /// Searches every case, then one without each condition.
+    fn run(options: &Options) {
+        Self::check(options);
+        for (condition, Case { name, protocol }) in Self::missed() {
+            let without = format!("{condition:?}");
+            options.run(&without, name, Expected::Missed, |_| protocol.without(condition));
+        }
+    }
+}
+
 pub struct Options<'o> {
     /// A part of the names of conditions and cases.
     only: &'o str,

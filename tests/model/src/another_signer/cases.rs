@@ -1,11 +1,9 @@
 //! Which clusters, and where each condition is missed.
 
 use super::{AnotherSigner, Condition, List, Way};
+use crate::small::{self, Cases};
 
-pub struct Case {
-    pub name: &'static str,
-    pub protocol: AnotherSigner,
-}
+type Case = small::Case<AnotherSigner>;
 
 const fn list(members: &'static [usize], threshold: usize) -> List {
     List { members, threshold }
@@ -40,44 +38,52 @@ const TWO_REPLACED: &[List] = &[
     list(&[0, 3, 4], 2),
 ];
 
-pub fn cases() -> Vec<Case> {
-    let case = |name, protocol| Case { name, protocol };
-    vec![
-        case("2-of-2, a ceiling", ceiling(TWO_OF_TWO, 5)),
-        case("2-of-3, a ceiling", ceiling(TWO_OF_THREE, 5)),
-        case("3-of-3, a ceiling", ceiling(THREE_OF_THREE, 5)),
-        case("3-of-4, a ceiling", ceiling(THREE_OF_FOUR, 5)),
-        case("3-of-4, a ceiling, one lies", one_lies(ceiling(THREE_OF_FOUR, 5))),
-        case("3-of-5, a ceiling", ceiling(THREE_OF_FIVE, 5)),
-        case("4-of-5, a ceiling", ceiling(FOUR_OF_FIVE, 5)),
-        case("2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 5)),
-        case("2-of-3, exported, two replaced", exports(TWO_REPLACED, 1)),
-        case("2-of-3, exported", exports(TWO_OF_THREE, 4)),
-        case("3-of-4, exported", exports(THREE_OF_FOUR, 3)),
-        case("3-of-5, exported", exports(THREE_OF_FIVE, 2)),
-    ]
-}
+impl Cases for AnotherSigner {
+    type Condition = Condition;
 
-/// Each condition, and the smallest case in which it is missed.
-pub fn missed() -> Vec<(Condition, Case)> {
-    use Condition::{
-        AllExported, BeginsBelow, ExportMarks, JoinsBelow, MarkStays, NoMoreThanStop,
-        OneMoreThanLie, ProvenExport, RaisedAbove, RecoversBelow, TrustOnce,
-    };
-    let without = |condition, name, protocol| (condition, Case { name, protocol });
-    let (below, exported) = ("2-of-3, a ceiling", "2-of-3, exported");
-    let lies = one_lies(ceiling(THREE_OF_FOUR, 3));
-    vec![
-        without(JoinsBelow, "2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 0)),
-        without(RecoversBelow, below, ceiling(TWO_OF_THREE, 2)),
-        without(BeginsBelow, below, ceiling(TWO_OF_THREE, 2)),
-        without(OneMoreThanLie, "3-of-4, a ceiling, one lies", lies),
-        without(NoMoreThanStop, "2-of-2, a ceiling", ceiling(TWO_OF_TWO, 2)),
-        without(TrustOnce, below, ceiling(TWO_OF_THREE, 2)),
-        without(ProvenExport, exported, exports(TWO_OF_THREE, 1)),
-        without(AllExported, "3-of-4, exported", exports(THREE_OF_FOUR, 2)),
-        without(ExportMarks, exported, exports(TWO_OF_THREE, 0)),
-        without(MarkStays, exported, exports(TWO_OF_THREE, 1)),
-        without(RaisedAbove, exported, exports(TWO_OF_THREE, 0)),
-    ]
+    fn cases() -> Vec<Case> {
+        let case = |name, protocol| Case { name, protocol };
+        vec![
+            case("2-of-2, a ceiling", ceiling(TWO_OF_TWO, 5)),
+            case("2-of-3, a ceiling", ceiling(TWO_OF_THREE, 5)),
+            case("3-of-3, a ceiling", ceiling(THREE_OF_THREE, 5)),
+            case("3-of-4, a ceiling", ceiling(THREE_OF_FOUR, 5)),
+            case("3-of-4, a ceiling, one lies", one_lies(ceiling(THREE_OF_FOUR, 5))),
+            case("3-of-5, a ceiling", ceiling(THREE_OF_FIVE, 5)),
+            case("4-of-5, a ceiling", ceiling(FOUR_OF_FIVE, 5)),
+            case("2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 5)),
+            case("2-of-3, exported, two replaced", exports(TWO_REPLACED, 1)),
+            case("2-of-3, exported", exports(TWO_OF_THREE, 4)),
+            case("3-of-4, exported", exports(THREE_OF_FOUR, 3)),
+            case("3-of-5, exported", exports(THREE_OF_FIVE, 2)),
+        ]
+    }
+
+    /// Each condition, and the smallest case in which it is missed.
+    fn missed() -> Vec<(Condition, Case)> {
+        use Condition::{
+            AllExported, BeginsBelow, ExportMarks, JoinsBelow, MarkStays, NoMoreThanStop,
+            OneMoreThanLie, ProvenExport, RaisedAbove, RecoversBelow, TrustOnce,
+        };
+        let without = |condition, name, protocol| (condition, Case { name, protocol });
+        let (below, exported) = ("2-of-3, a ceiling", "2-of-3, exported");
+        let lies = one_lies(ceiling(THREE_OF_FOUR, 3));
+        vec![
+            without(JoinsBelow, "2-of-3, a ceiling, two replaced", ceiling(TWO_REPLACED, 0)),
+            without(RecoversBelow, below, ceiling(TWO_OF_THREE, 2)),
+            without(BeginsBelow, below, ceiling(TWO_OF_THREE, 2)),
+            without(OneMoreThanLie, "3-of-4, a ceiling, one lies", lies),
+            without(NoMoreThanStop, "2-of-2, a ceiling", ceiling(TWO_OF_TWO, 2)),
+            without(TrustOnce, below, ceiling(TWO_OF_THREE, 2)),
+            without(ProvenExport, exported, exports(TWO_OF_THREE, 1)),
+            without(AllExported, "3-of-4, exported", exports(THREE_OF_FOUR, 2)),
+            without(ExportMarks, exported, exports(TWO_OF_THREE, 0)),
+            without(MarkStays, exported, exports(TWO_OF_THREE, 1)),
+            without(RaisedAbove, exported, exports(TWO_OF_THREE, 0)),
+        ]
+    }
+
+    fn without(self, condition: Condition) -> Self {
+        Self { without: Some(condition), ..self }
+    }
 }

@@ -1,12 +1,9 @@
 //! The clusters that are searched, and where each condition is missed.
 
 use super::{Begin, CONTESTED, Condition, Fault};
+use crate::small::{self, Cases};
 
-#[derive(Clone, Copy)]
-pub struct Case {
-    pub name: &'static str,
-    pub protocol: Begin,
-}
+type Case = small::Case<Begin>;
 
 const THREE: Begin = Begin {
     threshold: 2,
@@ -30,34 +27,41 @@ const fn with(name: &'static str, cluster: Begin, fault: Fault) -> Case {
     Case { name, protocol: Begin { fault: Some(fault), restarts: cluster.restarts - 1, ..cluster } }
 }
 
-pub fn cases() -> Vec<Case> {
-    vec![
-        RESTARTS,
-        with("2-of-3, a disk goes back", THREE, Fault::Older),
-        LOST,
-        with("2-of-3, one joins", Begin { highest: CONTESTED, ..THREE }, Fault::Joins),
-        REPLACED,
-        Case { name: "3-of-5, a restart", protocol: FIVE },
-        with("3-of-5, a disk goes back", FIVE, Fault::Older),
-        with("3-of-5, a state is lost", FIVE, Fault::Lost),
-        with("3-of-5, one joins", FIVE, Fault::Joins),
-        with("3-of-5, one replaced", FIVE, Fault::Replaced),
-        LIES,
-        with("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
-        with("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost),
-        with("4-of-5, one lies, one joins", WITH_LIAR, Fault::Joins),
-        with("4-of-5, one lies, one replaced", WITH_LIAR, Fault::Replaced),
-    ]
-}
+impl Cases for Begin {
+    type Condition = Condition;
 
-/// Each condition, with a case that holds only with it.
-pub fn missed() -> Vec<(Condition, Case)> {
-    vec![
-        (Condition::OwnOperator, RESTARTS),
-        (Condition::EnoughMembers, LOST),
-        (Condition::MarksOfSigners, LOST),
-        (Condition::OneWrite, RESTARTS),
-        (Condition::FollowsEnough, LIES),
-        (Condition::JoinsWaiting, REPLACED),
-    ]
+    fn cases() -> Vec<Case> {
+        vec![
+            RESTARTS,
+            with("2-of-3, a disk goes back", THREE, Fault::Older),
+            LOST,
+            with("2-of-3, one joins", Begin { highest: CONTESTED, ..THREE }, Fault::Joins),
+            REPLACED,
+            Case { name: "3-of-5, a restart", protocol: FIVE },
+            with("3-of-5, a disk goes back", FIVE, Fault::Older),
+            with("3-of-5, a state is lost", FIVE, Fault::Lost),
+            with("3-of-5, one joins", FIVE, Fault::Joins),
+            with("3-of-5, one replaced", FIVE, Fault::Replaced),
+            LIES,
+            with("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
+            with("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost),
+            with("4-of-5, one lies, one joins", WITH_LIAR, Fault::Joins),
+            with("4-of-5, one lies, one replaced", WITH_LIAR, Fault::Replaced),
+        ]
+    }
+
+    fn missed() -> Vec<(Condition, Case)> {
+        vec![
+            (Condition::OwnOperator, RESTARTS),
+            (Condition::EnoughMembers, LOST),
+            (Condition::MarksOfSigners, LOST),
+            (Condition::OneWrite, RESTARTS),
+            (Condition::FollowsEnough, LIES),
+            (Condition::JoinsWaiting, REPLACED),
+        ]
+    }
+
+    fn without(self, condition: Condition) -> Self {
+        Self { without: Some(condition), ..self }
+    }
 }

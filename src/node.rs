@@ -52,7 +52,7 @@ mod unserved_key;
 mod watermark_files;
 mod writers;
 
-pub use begin_keeper::{BeginRequest, Beginning};
+pub use begin_keeper::{BeginRequest, Beginning, Withdrawal};
 pub use change_keeper::{
     ChangeRequest, Welcome, ask_for_welcomes, check_change, list_for, roster_of,
 };

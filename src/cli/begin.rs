@@ -9,9 +9,9 @@ use super::state::{Program, height, is_floor, now, read_state_file};
 use super::{Failure, note, print};
 use crate::cli::change::approve::is_confirmed;
 use crate::config::Overrides;
-use crate::custody::LastSigned;
+use crate::custody::{LastSigned, WayBack};
 use crate::home::{Home, consensus_keys};
-use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest};
+use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest, Withdrawal};
 use crate::ops::{Comparison, get_from};
 use crate::types::{ChainId, Height, HostPort, Hrs, PublicKey, members_and_verb};
 use crate::watermark::{Elsewhere, Mark, Record, highest, peek};
@@ -22,9 +22,9 @@ const OTHERWISE: &str =
 
 /// Tell a key that waits what its old signer has signed, so that it begins to sign
 ///
-/// A key that was set up with --state-later signs nothing, and dials no validator. Stop the old signer for good, copy its state only
-/// then, and run this on one cosigner. Then run `cosigner approve` on others, until as many have approved as sign together; the
-/// rest follows by itself. It also takes back a chain that was handed over: approve that on all.
+/// A key that was set up with --state-later signs nothing, and dials no validator unless it was here before or a state is lost. Stop
+/// the old signer for good, copy its state only then, and run this on one cosigner. Then run `cosigner approve` on others, until as
+/// many have approved as sign together; the rest follows by itself. It also takes back a chain that was handed over: approve that on all.
 ///
 /// If the blocks of the chain have a later vote of this validator, the state is refused. They are seen with --rpc, or with `rpc` in the
 /// [[chain]] of cosigner.toml.
@@ -188,19 +188,38 @@ fn approve(home: &Home, chain: ChainId, last: LastSigned, yes: bool) -> Result<(
     })
 }
 
-/// What has become of this member's approval of a state.
-pub(super) enum Withdrawn {
-    Yes,
-    /// This chain has begun with it.
-    TooLate(ChainId),
-    /// There was none.
-    Nothing,
+pub(super) fn withdraw(home: &Home) -> Result<Withdrawal, Failure> {
+    match ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))? {
+        ControlReply::Withdrawn(withdrawal) => Ok(withdrawal),
+        other => Err(Failure::failed(format!("the node gives another answer: {other:?}"))),
+    }
 }
 
-pub(super) fn withdraw(home: &Home) -> Result<Withdrawn, Failure> {
-    Ok(match ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))? {
-        ControlReply::Changed { changed: true } => Withdrawn::Yes,
-        ControlReply::Beginning(begun) => Withdrawn::TooLate(begun.chain),
-        _ => Withdrawn::Nothing,
-    })
+/// A line that says whether the old signer of a chain may be started again.
+pub(super) fn way_back(chain: &ChainId, way: &WayBack) -> String {
+    let WayBack { begun, approving, unheard, signed } = way;
+    if way.is_open() {
+        return format!(
+            "chain {chain} waits on every cosigner, and none has an approval: its old signer may be started again\n"
+        );
+    }
+    let mut reasons = Vec::new();
+    if !begun.is_empty() {
+        reasons.push(format!("It is too late: {} begun.", members_and_verb(begun, "has", "have")));
+    } else if let Some(signed) = signed {
+        let height = signed.height;
+        reasons.push(format!("The cosigners may have signed at height {height}: no signer may go on from an earlier state."));
+    }
+    if begun.is_empty() && !approving.is_empty() {
+        let who = members_and_verb(approving, "has", "have");
+        reasons.push(format!("It can still begin: {who} an approval. Run this there, too."));
+    }
+    if begun.is_empty() && !unheard.is_empty() {
+        let who = members_and_verb(unheard, "does", "do");
+        reasons.push(format!(
+            "It may have begun: {who} not answer for it. Run this again when all do. Or stop all cosigners for good, and see on each \
+             that `cosigner state show` says that the key waits."
+        ));
+    }
+    format!("chain {chain}: DO NOT START its old signer. {}\n", reasons.join(" "))
 }

@@ -108,6 +108,7 @@ fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
         | ControlReply::Step { .. }
         | ControlReply::Proposed { .. }
         | ControlReply::Beginning(_)
+        | ControlReply::Withdrawn(_)
         | ControlReply::Shares(_)
         | ControlReply::Finished => Err(Failure::failed("the node gives another answer")),
         ControlReply::Draining { .. } | ControlReply::Drained => {

@@ -3,7 +3,7 @@
 //! A member begins with the state that its own operator has approved, as soon as enough members to sign have the same word from theirs.
 //! The others follow those that sign, as they would in a state recovery.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,9 +19,32 @@ pub struct BeginReply {
     approved: Option<LastSigned>,
     /// Its record, if it signs for the chain.
     signs: Option<Bytes>,
+    /// Its record permits signatures, whether it can sign now or not.
+    has_begun: bool,
+    /// The last signature that it knows of.
+    last_known: Option<Hrs>,
 }
 
-/// What the other holders of a key have answered.
+/// Whether the old signer of a key may go on with it: only if nobody is named here, and nothing was signed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct WayBack {
+    pub begun: Vec<MemberId>,
+    /// They wait, but have an approval: they begin by themselves when they hear of enough others.
+    pub approving: Vec<MemberId>,
+    pub unheard: Vec<MemberId>,
+    /// The cosigners may have signed up to this.
+    pub signed: Option<Hrs>,
+}
+
+impl WayBack {
+    pub fn is_open(&self) -> bool {
+        [&self.begun, &self.approving, &self.unheard].into_iter().all(Vec::is_empty)
+            && self.signed.is_none()
+    }
+}
+
+/// What holders of a key have answered.
 pub struct BeginReplies(pub BTreeMap<MemberId, BeginReply>);
 
 /// The states that this member's operator has approved. They are in memory only: an old one never comes back.
@@ -45,13 +68,18 @@ impl BeginReplies {
         self.members(|it| it.signs.is_some() || it.approved.as_ref() == Some(last))
     }
 
-    /// Those that sign already.
-    pub fn signing(&self) -> Vec<MemberId> {
-        self.members(|it| it.signs.is_some())
+    pub fn do_all_sign(&self) -> bool {
+        self.0.values().all(|it| it.signs.is_some())
     }
 
-    pub fn do_all_sign(&self) -> bool {
-        self.signing().len() == self.0.len()
+    /// What follows for the old signer, if these are the answers of the `holders`, this member included.
+    pub fn way_back(&self, holders: &BTreeSet<MemberId>) -> WayBack {
+        WayBack {
+            begun: self.members(|it| it.has_begun),
+            approving: self.members(|it| !it.has_begun && it.approved.is_some()),
+            unheard: holders.iter().copied().filter(|it| !self.0.contains_key(it)).collect(),
+            signed: self.0.values().filter_map(|it| it.last_known).max(),
+        }
     }
 
     /// The records of those that sign with this key.
@@ -103,22 +131,64 @@ impl ApprovedStates {
 
     /// What this member tells another. `is_able`: nothing but its record could keep it from signing.
     pub fn reply(&self, chain: &ChainId, key: KeyId, own: Record, is_able: bool) -> BeginReply {
-        let signs = is_able && own.elsewhere().is_none();
+        let (has_begun, last_known) = (own.elsewhere().is_none(), last_known(Some(&own)));
+        let signs = is_able && has_begun;
         let approved = self.0.get(chain).filter(|it| signs || !it.is_used);
         let stored = Stored { chain: chain.clone(), key, seq: 0, record: own };
         BeginReply {
             approved: approved.map(|it| it.last.clone()),
             signs: stored.to_bytes().ok().filter(|_| signs).map(Bytes),
+            has_begun,
+            last_known,
         }
     }
 
-    /// Takes back the approvals of chains that have not begun here, and returns them.
-    pub fn withdraw(&mut self, has_begun: impl Fn(&ChainId) -> bool) -> Vec<(ChainId, LastSigned)> {
-        let withdrawn = self.0.extract_if(.., |chain, _| !has_begun(chain));
-        withdrawn.map(|(chain, it)| (chain, it.last)).collect()
+    /// Takes back the approvals of chains that have not begun here. Returns whether there was one.
+    pub fn withdraw(&mut self, has_begun: impl Fn(&ChainId) -> bool) -> bool {
+        self.0.extract_if(.., |chain, _| !has_begun(chain)).count() > 0
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&ChainId, &LastSigned)> {
-        self.0.iter().map(|(chain, it)| (chain, &it.last))
+    pub fn chains(&self) -> BTreeSet<ChainId> {
+        self.0.keys().cloned().collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::{Height, UnixMillis};
+    use crate::watermark::Elsewhere;
+
+    const NOW: UnixMillis = UnixMillis(1);
+
+    /// Member 1 waits, and member 2 says this, or nothing.
+    fn way_back(second: Option<(&ApprovedStates, Record)>) -> WayBack {
+        let [one, two] = [1, 2].map(|id| MemberId::new(id).unwrap());
+        let reply = |approved: &ApprovedStates, own| {
+            approved.reply(&chain(), KeyId::from_bytes([7; 32]), own, false)
+        };
+        let first = (one, reply(&ApprovedStates::default(), Record::before_begin(NOW)));
+        let second = second.map(|(approved, own)| (two, reply(approved, own)));
+        BeginReplies([first].into_iter().chain(second).collect()).way_back(&[one, two].into())
+    }
+
+    fn chain() -> ChainId {
+        ChainId::new("chain-1").unwrap()
+    }
+
+    #[test]
+    fn the_old_signer_may_go_on_only_if_all_say_that_they_wait_without_an_approval_and_never_signed()
+     {
+        let (waiting, signed) =
+            (Record::before_begin(NOW), Record::floor(Height::new(9).unwrap(), NOW));
+        let (none, mut approved) = (ApprovedStates::default(), ApprovedStates::default());
+        approved.approve(&chain(), LastSigned::of(&chain(), signed.mark().unwrap()), None).unwrap();
+        assert!(way_back(Some((&none, waiting.clone()))).is_open());
+        assert!(!way_back(None).is_open());
+        assert!(!way_back(Some((&approved, waiting))).is_open());
+        assert!(!way_back(Some((&none, Record::never_signed(NOW)))).is_open());
+        assert!(
+            !way_back(Some((&none, signed.with_elsewhere(Some(Elsewhere::LeftOut))))).is_open()
+        );
     }
 }

@@ -14,7 +14,7 @@ use tracing::info;
 use super::control_socket::ControlReply;
 use super::event::Event;
 use super::share_calls::{self, OtherMembers};
-use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned};
+use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, WayBack};
 use crate::signing::{ChainSnapshot, Input, Starting};
 use crate::types::{ChainId, KeyId, MemberId, Threshold};
 use crate::watermark::Record;
@@ -49,6 +49,18 @@ pub struct Beginning {
     pub by: Vec<MemberId>,
     /// So many sign together.
     pub needed: u16,
+}
+
+/// What a withdrawal has come to.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Withdrawal {
+    /// Whether an approval was taken back.
+    pub changed: bool,
+    /// The chains that wait here, or that this member's operator has approved.
+    pub concerned: BTreeSet<ChainId>,
+    /// Of every chain that this node serves.
+    pub ways_back: BTreeMap<ChainId, WayBack>,
 }
 
 /// Members of 0.2.0 and before refuse this.
@@ -149,9 +161,10 @@ impl BeginKeeper {
     }
 
     pub(super) async fn answer(&self, BeginCall::HasBegun(chain): BeginCall) -> Option<BeginReply> {
+        // Locked first: a member that is just beginning says that it has an approval, or that it has begun.
+        let approved = self.approved.lock().await;
         let own = self.chains().await.ok()?.remove(&chain)?;
-        let (key, is_able) = (*self.keys.get(&chain)?, own.unable.is_none());
-        Some(self.approved.lock().await.reply(&chain, key, own.record?, is_able))
+        Some(approved.reply(&chain, *self.keys.get(&chain)?, own.record?, own.unable.is_none()))
     }
 
     pub(super) async fn request(&self, request: BeginRequest) -> ControlReply {
@@ -211,31 +224,30 @@ impl BeginKeeper {
         Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))
     }
 
-    /// Takes back what has not been carried out here. Names a chain that has begun all the same, here or on another member.
+    /// Takes back what has not been carried out here, and only then asks whether an old signer may go on.
     async fn withdraw(&self) -> ControlReply {
         let mut approved = self.approved.lock().await;
         let chains = self.chains().await.unwrap_or_default();
         let has_begun = |chain: &ChainId| chains.get(chain).is_some_and(|own| !waits(own));
-        let withdrawn = approved.withdraw(has_begun);
-        let too_late = |chain: &ChainId, last: &LastSigned, by| {
-            let needed = chains.get(chain).map_or(0, needed);
-            ControlReply::Beginning(Beginning {
-                chain: chain.clone(),
-                last: last.clone(),
-                by,
-                needed,
-            })
-        };
-        let here = approved.iter().next().map(|(chain, last)| too_late(chain, last, vec![self.me]));
+        let mut concerned = approved.chains();
+        concerned.extend(self.keys.keys().filter(|chain| !has_begun(chain)).cloned());
+        let changed = approved.withdraw(has_begun);
         drop(approved);
-        for (chain, last) in &withdrawn {
-            let Some(own) = chains.get(chain) else { continue };
-            let by = self.ask_holders(chain, own).await.signing();
-            if !by.is_empty() {
-                return too_late(chain, last, by);
-            }
-        }
-        here.unwrap_or(ControlReply::Changed { changed: !withdrawn.is_empty() })
+        let way_back =
+            async |chain: &ChainId| (chain.clone(), self.way_back(chain, chains.get(chain)).await);
+        let ways_back = join_all(self.keys.keys().map(way_back)).await.into_iter().collect();
+        ControlReply::Withdrawn(Withdrawal { changed, concerned, ways_back })
+    }
+
+    async fn way_back(&self, chain: &ChainId, own: Option<&ChainSnapshot>) -> WayBack {
+        let mut replies = match own.filter(|own| waits(own)) {
+            Some(own) => self.ask_holders(chain, own).await,
+            None => BeginReplies(BTreeMap::new()),
+        };
+        let own_reply = self.answer(BeginCall::HasBegun(chain.clone())).await;
+        replies.0.extend(own_reply.map(|reply| (self.me, reply)));
+        let holders = own.into_iter().flat_map(|own| own.holders.iter().copied());
+        replies.way_back(&holders.chain([self.me]).collect())
     }
 
     /// The chains of this node, if its disk is proven to be current (I8).

@@ -9,7 +9,7 @@ use cosigner::types::{Height, MemberId, UnixMillis};
 use cosigner::watermark::Record;
 
 use super::keys::chain;
-use super::plan::MS;
+use super::plan::{MS, Trouble};
 use super::tasks::Outside;
 use super::validators::{Purpose, prevote};
 use super::world::{Event, Pid, World};
@@ -24,6 +24,8 @@ pub struct OldSigner {
     pub last: Option<i64>,
     /// Members whose operators approve a stale state, at any time: one fewer than sign together.
     careless: BTreeSet<MemberId>,
+    /// The operators have broken the move off, and only withdraw.
+    is_wanted_back: bool,
     has_key_begun: bool,
 }
 
@@ -39,12 +41,12 @@ fn waits(own: &ChainSnapshot) -> bool {
 impl World {
     pub fn set_out_beside_old_signer(&mut self) {
         self.oracle.elsewhere_up_to = Some(i64::MAX);
-        for _ in 1..self.plan.shape.t() {
+        // Where members leave, two may come to sign together.
+        let lowest_threshold = if self.has(Trouble::Holders) { 2 } else { self.plan.shape.t() };
+        for _ in 1..lowest_threshold {
             let member = self.any_member();
             self.old_signer.careless.insert(member);
         }
-        let at = self.rng.below(self.plan.active / 2);
-        self.after(at, Event::Do(Box::new(Self::stop_old_signer)));
         self.approve_somewhere();
     }
 
@@ -58,6 +60,14 @@ impl World {
 
     /// One operator comes to his member, and a validator asks it for what the old signer has signed. Again and again.
     fn approve_somewhere(&mut self) {
+        match self.old_signer.last {
+            None if self.calm || self.rng.chance(200) => self.stop_old_signer(),
+            // Those who do not get their old signer back go on with the move.
+            Some(_) if self.calm || self.rng.chance(100) => {
+                self.old_signer.is_wanted_back = !self.calm && !self.old_signer.is_wanted_back;
+            }
+            _ => {}
+        }
         if let Some(pid) = self.any_process().filter(|pid| self.processes[pid].serves) {
             self.approve(pid);
             let signed = Height::new(self.old_signer.last.unwrap_or(STALE + 1)).unwrap();
@@ -70,12 +80,11 @@ impl World {
     /// `begin`, `approve`, or `approve --withdraw`.
     fn approve(&mut self, pid: Pid) {
         let Some(own) = self.proven_chain(pid).filter(waits) else { return };
-        let (above_chain, withdraws) = (self.highest() + 1, !self.calm && self.rng.chance(100));
-        let process = self.processes.get_mut(&pid).unwrap();
-        if withdraws {
-            process.approved.withdraw(|_| false);
-            return self.story.tell(self.now, pid, || "withdraws".to_owned());
+        if self.old_signer.is_wanted_back {
+            return self.withdraw(pid, &own);
         }
+        let above_chain = self.highest() + 1;
+        let process = self.processes.get_mut(&pid).unwrap();
         let is_careless = !self.calm && self.old_signer.careless.contains(&process.member);
         let Some(mut height) = is_careless.then_some(STALE).or(self.old_signer.last) else {
             return;
@@ -90,20 +99,42 @@ impl World {
         self.story.tell(self.now, pid, || format!("its operator approves height {height}"));
     }
 
+    /// The old signer is started again if the answer says that it may be.
+    fn withdraw(&mut self, pid: Pid, own: &ChainSnapshot) {
+        let process = self.processes.get_mut(&pid).unwrap();
+        process.approved.withdraw(|_| false);
+        let me = process.member;
+        let reply = |member: &MemberId| match *member == me {
+            true => Some((me, self.own_reply(pid)?)),
+            false => Some((*member, self.begin_reply(pid, *member)?)),
+        };
+        let way =
+            BeginReplies(own.holders.iter().filter_map(reply).collect()).way_back(&own.holders);
+        self.story.tell(self.now, pid, || format!("withdraws: {way:?}"));
+        if way.is_open() {
+            (self.old_signer.last, self.old_signer.is_wanted_back) = (None, false);
+            self.oracle.elsewhere_up_to = Some(i64::MAX);
+            self.figures.moves_broken_off += 1;
+        }
+    }
+
     /// As `BeginKeeper::chains`.
     fn proven_chain(&self, pid: Pid) -> Option<ChainSnapshot> {
         let mut snapshot = self.processes.get(&pid)?.engine.snapshot();
         snapshot.chains.remove(chain()).filter(|_| snapshot.recovery.is_none())
     }
 
-    /// As `BeginKeeper::answer`, if the call gets there.
+    /// What a member answers, if the call gets there.
     fn begin_reply(&self, asker: Pid, member: MemberId) -> Option<BeginReply> {
         let (conn, side) = self.link_to(asker, member)?;
-        let pid = self.conns[conn].ends[side].pid;
-        let (own, asker) = (self.proven_chain(pid)?, &self.processes[&asker]);
-        if self.is_superseded(pid, (asker.member, &asker.engine.snapshot())) {
-            return None;
-        }
+        let (pid, asker) = (self.conns[conn].ends[side].pid, &self.processes[&asker]);
+        let reply = self.own_reply(pid)?;
+        (!self.is_superseded(pid, (asker.member, &asker.engine.snapshot()))).then_some(reply)
+    }
+
+    /// As `BeginKeeper::answer`.
+    fn own_reply(&self, pid: Pid) -> Option<BeginReply> {
+        let own = self.proven_chain(pid)?;
         let approved = &self.processes[&pid].approved;
         Some(approved.reply(chain(), self.dealt.key.id, own.record?, own.unable.is_none()))
     }

@@ -69,6 +69,7 @@ figures! {
     trusted: "disks trusted",
     handed_over_keys: "keys handed over to another signer",
     begun_keys: "keys that began after their old signer",
+    moves_broken_off: "old signers that were started again",
     shares_renewed: "changes of shares finished",
     holders_changed: "of them with other holders",
     leaders: "changes of leader",

@@ -4,11 +4,10 @@ use std::fmt::Write as _;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use super::{ask, members};
-use crate::cli::begin::Withdrawn;
 use crate::cli::{Failure, begin, note, print};
 use crate::custody::{Change, Machine, Role};
 use crate::home::{Home, KnownMembers};
-use crate::node::{ChangeRequest, ControlReply};
+use crate::node::{ChangeRequest, ControlReply, Withdrawal};
 use crate::types::{Cluster, members_and_verb};
 
 /// What is read of an answer, in bytes.
@@ -27,11 +26,12 @@ Examples:
   cosigner approve --home /var/lib/cosigner
   cosigner approve --withdraw
 
-Exit codes: 0 approved; 1 no node runs; 2 there is nothing to approve, or it does not fit; 3 a number is wrong, or you said no.")]
+Exit codes: 0 approved; 1 no node runs; 2 there is nothing to approve, or it does not fit; 3 a number is wrong, or you said no.
+With --withdraw: 3 if the old signer of a chain that waits here, or was approved here, must not be started again.")]
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     answers: Answers,
-    /// Take the approval of this member back
+    /// Take the approval of this member back. Says for each chain whether its old signer may be started again
     #[arg(long, conflicts_with_all = ["number", "yes"])]
     withdraw: bool,
 }
@@ -62,21 +62,23 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 fn withdraw(home: &Home) -> Result<(), Failure> {
-    let state = begin::withdraw(home)?;
-    if matches!(state, Withdrawn::Yes) {
-        return print(
-            "withdrawn: the key goes on waiting, unless enough other members approve. One may have begun already: start the old \
-             signer again only if `cosigner state show` says on every cosigner that the key waits\n",
-        );
-    }
-    match (ask(home, ChangeRequest::Withdraw)?, state) {
-        (ControlReply::Changed { changed: true }, _) => print(
-            "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it\n",
-        ),
-        (_, Withdrawn::TooLate(chain)) => Err(Failure::refused(format!(
-            "too late: chain {chain} has begun on a cosigner. Do not start its old signer again. Approvals for chains that still wait are withdrawn"
-        ))),
-        _ => print("nothing was approved here\n"),
+    let Withdrawal { changed, concerned, mut ways_back } = begin::withdraw(home)?;
+    let was_change =
+        !changed && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
+    let done = match (changed, was_change) {
+        (true, _) => "withdrawn on this member",
+        (_, true) => {
+            ways_back.retain(|chain, _| concerned.contains(chain));
+            "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it"
+        }
+        _ => "no approval waits on this member",
+    };
+    let lines: String = ways_back.iter().map(|(chain, way)| begin::way_back(chain, way)).collect();
+    let is_closed =
+        ways_back.iter().any(|(chain, way)| concerned.contains(chain) && !way.is_open());
+    match is_closed {
+        true => Err(Failure::refused(format!("{done}\n{}", lines.trim_end()))),
+        false => print(&format!("{done}\n{lines}")),
     }
 }
 

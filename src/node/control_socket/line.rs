@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::custody::{Change, SecretJson, Shard};
 use crate::home::{Home, MemberChange};
-use crate::node::begin_keeper::{BeginRequest, Beginning};
+use crate::node::begin_keeper::{BeginRequest, Beginning, Withdrawal};
 use crate::node::change_keeper::ChangeRequest;
 use crate::node::reload::Reload;
 use crate::protocol::Certificates;
@@ -93,6 +93,7 @@ pub enum ControlReply {
         by: Vec<MemberId>,
     },
     Beginning(Beginning),
+    Withdrawn(Withdrawal),
     /// A step of making shares is done. More replies follow.
     Step {
         what: String,

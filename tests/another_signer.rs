@@ -483,6 +483,42 @@ fn the_only_chain_of_a_node_alone_comes_back_only_with_what_was_signed_since() {
     signs(&mut asker, 5, 1);
 }
 
+/// The start fails where it would write the mark. Had it died a moment later, `state show` would let another signer begin.
+#[test]
+fn no_disk_from_before_a_chain_was_taken_out_is_current_once_a_start_has_set_out_to_mark_it() {
+    for shape in [Shape::file(1), Shape::new(2, 3)] {
+        let (mut cluster, mut asker) = started(shape);
+        signs(&mut asker, 3, 1);
+        let is_alone = stop_all(&mut cluster).len() == 1;
+        let path = cluster.home(1).join("cosigner.toml");
+        let with = fs::read_to_string(&path).unwrap();
+        let mut without: toml::Table = with.parse().unwrap();
+        without.retain(|name, _| !["chain", "validator"].contains(&name));
+        fs::write(&path, without.to_string()).unwrap();
+        let locked = fs::File::open(disk::watermark_file(cluster.home(1))).unwrap();
+        locked.lock().unwrap();
+        cluster.start(1);
+        assert!(!cluster.wait_ended(1).success());
+        drop(locked);
+        fs::write(&path, with).unwrap();
+        cluster.start(1);
+        match is_alone {
+            true => assert_eq!(cluster.wait_ended(1).code(), Some(3)),
+            false => cluster.wait_fenced_for(1, &[2, 3]),
+        }
+    }
+}
+
+#[test]
+fn a_member_whose_settings_are_empty_hands_nothing_over() {
+    let mut cluster = Cluster::new(Shape::new(2, 3));
+    fs::write(cluster.home(1).join("cosigner.toml"), "").unwrap();
+    cluster.start(1);
+    assert_eq!(cluster.wait_ended(1).code(), Some(2));
+    let files = cosigner::watermark::list(&cluster.home(1).join("state/watermarks")).unwrap();
+    assert_eq!(files[0].as_ref().unwrap().record.elsewhere(), None);
+}
+
 #[test]
 fn a_node_alone_exports_no_disk_that_nothing_has_seen_since_a_reboot() {
     let (mut cluster, mut asker) = started(Shape::file(1));

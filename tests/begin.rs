@@ -107,11 +107,14 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     );
     told(it.cluster.home(3), &["begin", "--state-height", "7"], "");
     it.assert_waits();
-    for id in [1, 3] {
-        assert!(
-            told(it.cluster.home(id), &["approve", "--withdraw"], "").contains("goes on waiting")
-        );
-    }
+    let withdraw = |cluster: &Cluster, id| run(cluster.home(id), &["approve", "--withdraw"], "");
+    let (code, said) = withdraw(&it.cluster, 1);
+    assert!(
+        code == 3 && said.contains("DO NOT START") && said.contains("member 3 has an approval"),
+        "{said}"
+    );
+    let (code, said) = withdraw(&it.cluster, 3);
+    assert!(code == 0 && said.contains("may be started again"), "{said}");
     assert_eq!(run(it.cluster.home(2), &["approve"], "y\n").0, 2, "there is nothing to approve");
 
     // Member 3 follows by itself, also if it leads.
@@ -124,8 +127,9 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     it.assert_begun();
     it.cluster.wait_all_ready();
     assert!(it.begin(leader).contains("has begun here already"));
-    let (code, said) = run(it.cluster.home(first), &["approve", "--withdraw"], "");
+    let (code, said) = withdraw(&it.cluster, first);
     assert!(code == 3 && said.contains("too late"), "{said}");
+    assert!(withdraw(&it.cluster, leader).1.contains("too late"), "it has only followed");
 }
 
 #[test]
@@ -137,6 +141,8 @@ fn an_approval_ends_with_its_process_and_a_member_that_was_down_follows() {
     it.begin(2);
     it.assert_waits();
     it.cluster.kill(3);
+    let (code, said) = run(it.cluster.home(1), &["approve", "--withdraw"], "");
+    assert!(code == 3 && said.contains("member 3 does not answer"), "{said}");
     it.begin(1);
     it.assert_begun();
     // However far the chain is from the height at which it has waited.
@@ -238,4 +244,18 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     let ending = asker.ask(&Ask::new(Kind::Precommit, 40, [2; 32]), PATIENCE);
     assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
     signs(&mut asker, 41);
+}
+
+#[test]
+fn a_key_that_waits_has_no_state_to_export() {
+    let mut it = Move::prepared(Shape::new(2, 3));
+    it.cluster.terminate(1);
+    let out = it.cluster.directory().join("exported.json");
+    for export in [&["state", "export"][..], &["share", "export", "--to", "horcrux"]] {
+        let flags =
+            ["--chain-id", CHAIN, "--disk-is-never-restored", "--out", out.to_str().unwrap()];
+        let (code, said) = run(it.cluster.home(1), &[export, &flags].concat(), "");
+        assert!(code == 3 && said.contains("waits for `cosigner begin`"), "{said}");
+        assert!(!out.exists());
+    }
 }

@@ -118,6 +118,16 @@ fn wait_done(cluster: &Cluster, ids: &[usize]) {
     }
 }
 
+/// An earlier machine with this number begins an incarnation at each start, also where nobody hears it.
+fn assert_begins_far_above(cluster: &Cluster, id: usize) {
+    let known = || {
+        let status = cluster.status(1);
+        let (number, _) = status["members"][id - 1]["incarnation"].as_str()?.split_once(':')?;
+        Some(number.parse::<u64>().unwrap())
+    };
+    assert!(wait::some(PATIENCE, || cluster.log(1), known) > 1 << 32);
+}
+
 fn list(cluster: &Cluster, id: usize) -> String {
     told(cluster.home(id), &["member", "list"], "").replace("  (this one)", "")
 }
@@ -155,6 +165,7 @@ fn two_of_three_become_three_of_five_in_eight_commands() {
         let has_validator =
             || cluster.try_status(id).is_some_and(|it| it["validators"][0].is_object());
         wait::until(PATIENCE, || cluster.log(id), has_validator);
+        assert_begins_far_above(&cluster, id);
         assert_eq!(cluster.peer_id(id), cluster.peer_id(1));
         assert!(told(cluster.home(id), &["address"], "").contains("osmovalcons"));
     }
@@ -209,18 +220,7 @@ fn a_machine_takes_the_place_of_a_lost_one_in_five_commands() {
         new.start(&mut cluster, 3);
         wait_done(&cluster, &[1, 2, 3]);
     });
-    // The lost machine begins one at each start, also where nobody hears it.
-    let known = || {
-        Some(
-            cluster.status(1)["members"][2]["incarnation"]
-                .as_str()?
-                .split_once(':')?
-                .0
-                .parse::<u64>()
-                .unwrap(),
-        )
-    };
-    assert!(wait::some(PATIENCE, || cluster.log(1), known) > 1 << 32);
+    assert_begins_far_above(&cluster, 3);
     cluster.kill(1);
     signs(&mut asker, height);
 }
@@ -330,10 +330,7 @@ fn a_false_machine_fails_at_the_number_of_the_true_one() {
         let (code, said) = run(cluster.home(2), args, typed);
         assert!(code == 3 && said.contains("that is not the number"), "{said}");
     }
-    assert_eq!(
-        told(cluster.home(2), &["approve", "--withdraw"], ""),
-        "nothing was approved here\n"
-    );
+    assert!(told(cluster.home(2), &["approve", "--withdraw"], "").starts_with("no approval waits"));
 }
 
 #[test]

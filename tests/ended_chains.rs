@@ -10,9 +10,10 @@ use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, Threshold};
 use getrandom::SysRng;
 
+use crate::changes::run;
 use crate::findings::edit;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::cluster::{CHAIN, Cluster, Shape, command};
 use crate::support::holders::{admit, all_reshare, join, leave, reshare, told};
 use crate::support::states::horcrux_shard;
 use crate::support::{key, secret, wait};
@@ -69,6 +70,30 @@ fn reboot(cluster: &mut Cluster, id: usize) {
     cluster.reboot(id);
     cluster.start(id);
     cluster.wait_ready(id);
+}
+
+#[test]
+fn a_command_that_may_be_meant_for_the_chain_that_is_out_harms_neither_chain() {
+    let (mut cluster, mut asker) = after_the_end(&SPLIT);
+    signs(&mut asker, 5);
+    cluster.terminate(1);
+    let state = |args: &[&str]| run(cluster.home(1), &[&["state"], args].concat(), "");
+    let asks_which = |args: &[&str]| {
+        let (code, said) = state(args);
+        assert!(code == 2 && said.contains("--chain-id is missing"), "{said}");
+    };
+    // The other chain is at height 9.
+    let export = ["export", "--disk-is-never-restored"];
+    asks_which(&export);
+    assert_eq!(state(&["raise", "--height", "20"]).0, 0);
+    assert_eq!(state(&export).0, 0);
+
+    // Now another signer has the chain that is served.
+    let file = cluster.directory().join("state.json");
+    fs::write(&file, r#"{"height":"30","round":0,"step":3}"#).unwrap();
+    asks_which(&["import", "--from", "cometbft", file.to_str().unwrap()]);
+    asks_which(&["raise", "--height", "30"]);
+    assert_eq!(state(&["raise", "--height", "30", "--chain-id", CHAIN]).0, 0);
 }
 
 #[test]

@@ -137,18 +137,18 @@ pub struct DiskAtStart<'a> {
 impl DiskAtStart<'_> {
     /// Whether the member may sign at once, or whom it must ask.
     pub fn start(&self, holders: &Holders) -> Start {
+        let is_proven = self.is_proven();
         // Only the others know whether the cluster signs on for a chain that was handed over.
-        let is_proven = self.is_proven() && !self.is_handed_over;
         // After the operator's word, another machine may still have a boot record that proves an image of this disk: the others have
         // to know that another incarnation has begun. Nobody waits for them.
-        if is_proven && !self.is_vouched_for {
+        if is_proven && !self.is_handed_over && !self.is_vouched_for {
             return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
         }
         Start::StateRecovery(MustAsk {
             needed: holders.answers_needed(),
             // It could not tell others of a damaged file, whether it serves that chain or not.
             is_lost: self.is_lost || self.has_damaged,
-            is_operator_trusted: is_proven || self.is_first_of_boot(),
+            is_operator_trusted: (is_proven && self.is_vouched_for) || self.is_first_of_boot(),
         })
     }
 

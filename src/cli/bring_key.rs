@@ -53,7 +53,8 @@ impl<'h> RunningMember<'h> {
             Some(tables) => shard.with(Brought { tables: tables.to_owned(), last }),
             None => shard,
         };
-        let after_failure = match key.first.is_some_and(Record::awaits_begin) {
+        let is_to_wait = key.first.is_some_and(Record::awaits_begin);
+        let after_failure = match is_to_wait && !self.may_sign(key) {
             true => {
                 "The cosigners sign nothing with this key before `cosigner begin`; run the same command again when that is solved"
             }
@@ -62,12 +63,18 @@ impl<'h> RunningMember<'h> {
             }
         };
         let made = follow(self.home, &ControlRequest::AdoptShard(shard), after_failure)?.pop();
-        if made.is_some() && key.first.is_some_and(Record::awaits_begin) {
+        if made.is_some() && is_to_wait {
             note(format_args!(
                 "the key waits: stop its old signer for good when all is ready, and run `cosigner begin`"
             ));
         }
         Ok(made)
+    }
+
+    /// Whether an earlier run may have given the key a state.
+    fn may_sign(&self, key: &NewChainKey<'_>) -> bool {
+        let stored = peek(&self.home.watermarks(), key.chain, &key.public_key.id());
+        stored.is_ok_and(|it| !it.record.awaits_begin())
     }
 
     /// The node must be able to start with the chain.

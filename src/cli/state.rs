@@ -8,7 +8,7 @@ mod rejoin;
 mod reset;
 mod trust_disk;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Arguments;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::time::SystemTime;
@@ -213,6 +213,22 @@ fn key_of<'c>(
     };
     let chain = named.or(only).ok_or_else(|| which_chain(keys.keys()))?;
     keys.get_key_value(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))
+}
+
+/// Refuses the `chain` that [`key_of`] has chosen, if none was named and the home has the watermark of another one for which that
+/// `would_harm`: the operator may mean the chain that he has taken out.
+fn check_meant(
+    home: &Home,
+    named: Option<&ChainId>,
+    chain: &ChainId,
+    would_harm: impl Fn(&Stored) -> bool,
+) -> Result<(), Failure> {
+    let all: Vec<Stored> = watermark::list(&home.watermarks())?.into_iter().flatten().collect();
+    if named.is_none() && all.iter().any(|other| other.chain != *chain && would_harm(other)) {
+        let chains: BTreeSet<&ChainId> = all.iter().map(|it| &it.chain).collect();
+        return Err(which_chain(chains.into_iter()));
+    }
+    Ok(())
 }
 
 /// A watermark file that cannot be used, with the command that mends it.

@@ -54,7 +54,7 @@ pub struct PublicShard {
     last_signed: Option<Hrs>,
     /// What its operator says instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    past: Option<Past>,
+    pub(super) past: Option<Past>,
     /// The algorithm of a key that stays whole.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     whole: Option<String>,

@@ -114,6 +114,11 @@ pub enum CustodyError {
          stopped, do the same on all others"
     )]
     ImportedWhileStopped,
+    #[error(
+        "the key of chain {0} is there, but it need NOT wait: an earlier run has made its shares, and may have given it a state. \
+         `cosigner state show` on each member says whether it signs"
+    )]
+    DoesNotWait(ChainId),
     /// A shard has changed since the leader asked, or was forgotten in a restart.
     #[error("has not the shard that it had: import its shard again")]
     OtherShard,

@@ -10,7 +10,7 @@ use tracing::warn;
 use super::clock::wall;
 use super::error::{KeepError, NodeError};
 use super::lost_writes::LostWrites;
-use super::watermark_files::{Files, hand_over, unreadable};
+use super::watermark_files::{Files, hand_over, to_hand_over, unreadable};
 use crate::home::{
     BootRecordPlaces, Home, Loaded, LoadedChain, note_lost_writes, noted_lost_writes,
 };
@@ -94,6 +94,10 @@ fn record(
 /// The last chain of a node alone was taken out of its settings: it does not start, and another signer may sign with its keys
 /// meanwhile. So all its chains count as left out, as one does that is taken out beside others. Returns whether any was served.
 pub fn leave_out_all(home: &Home) -> Result<bool, NodeError> {
+    // A member whose `[node]` is gone, too: its boot record would not hear of the mark, and go on proving the disk from before.
+    if home.cluster_toml().exists() {
+        return Ok(false);
+    }
     let _lock = home.lock().map_err(|why| KeepError::from(why.to_string()))?;
     let mut files = Files::read(&home.watermarks())?.unconfigured_chains(&BTreeMap::new());
     files.retain(|file| file.record.elsewhere().is_none());
@@ -111,33 +115,45 @@ pub(super) fn leave_out(
 ) -> Result<(), NodeError> {
     note_unreadable(home)?;
     let written = writes_known(&BootRecordPlaces::of(home, None), home);
-    let disk = Files::read(&home.watermarks())?.sequences(0);
+    let mut disk = Files::read(&home.watermarks())?.sequences(0);
     let left_out = files.iter().filter(|file| keys.contains(&(file.chain.clone(), file.key)));
     let older = left_out.filter_map(|file| {
         let name = file_name(&file.chain, &file.key);
         let known = written.get(&name).copied().filter(|known| disk.get(&name) < Some(known))?;
-        Some((name, (known, file.record.elsewhere().is_none())))
+        Some((name, known))
     });
-    let older: BTreeMap<String, (u64, bool)> = older.collect();
+    let older: BTreeMap<String, u64> = older.collect();
     if !older.is_empty() {
         // Before the mark is written, which makes the files newer.
         let noted = older
             .iter()
-            .map(|(name, (known, _))| (name.clone(), known.saturating_add(WRITES_OF_A_MARK)));
+            .map(|(name, known)| (name.clone(), known.saturating_add(WRITES_OF_A_MARK)));
         note_lost_writes(home, noted.collect()).map_err(|why| KeepError::from(why.to_string()))?;
     }
-    hand_over(&home.watermarks(), keys, files, &older.keys().cloned().collect())?;
-    let mut disk = Files::read(&home.watermarks())?.sequences(0);
-    // Above every image, also a newer one. What was marked before may be another home's by now.
-    let new = older.into_iter().filter(|(_, (_, is_new))| *is_new);
-    disk.extend(new.map(|(name, _)| (name, sequence_at(wall()))));
-    // Only what no boot record knows yet: another home of this machine may sign with the key since, and write its own.
+    // Above every image, also a newer one; and before the mark, after which this process may die. What was marked earlier may be
+    // another home's by now.
+    for file in to_hand_over(keys, files) {
+        let seq = disk.entry(file_name(&file.chain, &file.key)).or_default();
+        *seq = seq.saturating_add(1).max(sequence_at(wall()));
+    }
+    record_each(keys, home, &disk, &written)?;
+    hand_over(&home.watermarks(), keys, files, &older.into_keys().collect())?;
+    record_each(keys, home, &Files::read(&home.watermarks())?.sequences(0), &written)
+}
+
+/// Records only what no boot record has seen `written` yet: another home of this machine may sign with a key since, and write its own.
+fn record_each(
+    keys: &BTreeSet<(ChainId, KeyId)>,
+    home: &Home,
+    disk: &BTreeMap<String, u64>,
+    written: &BTreeMap<String, u64>,
+) -> Result<(), NodeError> {
     for (chain, key) in keys {
         let name = file_name(chain, key);
         if disk.get(&name) <= written.get(&name) {
             continue;
         }
-        match record(&BTreeMap::from([(chain.clone(), *key)]), home, &disk) {
+        match record(&BTreeMap::from([(chain.clone(), *key)]), home, disk) {
             Err(NodeError::Running(_)) => {}
             recorded => recorded?,
         }

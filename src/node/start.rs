@@ -45,7 +45,7 @@ use super::signing_thread::{Dialling, EngineParts, Network, Signer, spawn_signin
 use super::startup_check::{Found, next_incarnation};
 use super::status_source::{Observed, StatusSource};
 use super::unserved_key::unserved_key;
-use super::watermark_files::hand_over;
+use super::watermark_files::{hand_over, to_hand_over};
 use super::{listen, present, systemd};
 use crate::config::{NodeSettings, Settings, ValidatorSettings};
 use crate::frost::HedgeSecret;
@@ -446,6 +446,10 @@ impl Place {
         let files = &mut self.options.unconfigured_chains;
         if self.member.is_none() {
             return leave_out(&unserved, home, files);
+        }
+        // I8: a process that dies after the mark must leave nothing that proves the disk from before it.
+        if to_hand_over(&unserved, files).next().is_some() {
+            self.boot_record.iter().try_for_each(BootRecord::disown).map_err(KeepError::from)?;
         }
         Ok(hand_over(&home.watermarks(), &unserved, files, &BTreeSet::new())?)
     }

@@ -66,6 +66,16 @@ pub(super) fn unreadable(dir: &Path) -> Result<BTreeMap<String, u64>, watermark:
     Ok(names.map(|name| (name, watermark::sequence_at(wall()))).collect())
 }
 
+/// The files that [`hand_over`] will mark.
+pub(super) fn to_hand_over<'f>(
+    unserved: &BTreeSet<(ChainId, KeyId)>,
+    files: &'f mut [UnconfiguredChain],
+) -> impl Iterator<Item = &'f mut UnconfiguredChain> {
+    files.iter_mut().filter(|file| {
+        unserved.contains(&(file.chain.clone(), file.key)) && file.record.elsewhere().is_none()
+    })
+}
+
 /// Chains that were ever served, and are not in the settings any more, count as handed over to another signer: they sign again
 /// only after somebody has told what was signed since. `older` are files that have gone back in time, and have to look like it.
 pub(super) fn hand_over(
@@ -74,11 +84,7 @@ pub(super) fn hand_over(
     files: &mut [UnconfiguredChain],
     older: &BTreeSet<String>,
 ) -> Result<(), watermark::FileError> {
-    let is_unserved =
-        |file: &&mut UnconfiguredChain| unserved.contains(&(file.chain.clone(), file.key));
-    for file in
-        files.iter_mut().filter(is_unserved).filter(|file| file.record.elsewhere().is_none())
-    {
+    for file in to_hand_over(unserved, files) {
         info!(chain = %file.chain, "not in cosigner.toml: counts as handed over to another signer");
         let read = WatermarkFile::read(watermarks, &file.chain, &file.key)?;
         // Above every copy of this file from before.

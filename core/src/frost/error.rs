@@ -18,7 +18,7 @@ pub enum FrostError {
     /// The signing share is zero.
     #[error("the signing share is zero; is this the right file?")]
     ShareIsZero,
-    /// The public key is not one that Ed25519 signatures can be made for.
+    /// The key is of another kind than the shares, or of one that cannot be split.
     #[error("this is no key of the kind that the shares are of, but {0}")]
     NotEd25519(Algorithm),
     /// A point that must not be calculated with (RFC 9591 §3.1, `DeserializeElement`).

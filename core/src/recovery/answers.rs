@@ -78,7 +78,7 @@ pub enum PassedOver {
     /// Another machine has taken the place of the one that has answered, and this disk does not know it.
     #[error(
         "its machine was replaced, as the others know, and must not run any more: the new one has the certificate {certificate}. Compare \
-         that with `cosigner certificate show` on another member, and run `cosigner certificate accept` here"
+         that with `cosigner certificate show` on another member, and run `cosigner certificate accept` here. Put its address into cluster.toml, if it has another"
     )]
     Replaced {
         /// The certificate of the new machine.
@@ -103,6 +103,11 @@ pub enum Progress {
     BeginAbove(u64),
     /// There are enough answers: adopt them.
     Enough,
+}
+
+/// An empty set says nothing.
+fn lacks(members: &BTreeSet<MemberId>, member: MemberId) -> bool {
+    !members.is_empty() && !members.contains(&member)
 }
 
 impl RecoveryAnswers {
@@ -164,17 +169,24 @@ impl RecoveryAnswers {
     /// Whether a member's shares are over, and nobody says that it has left: it does not know who has signed since. Who has no share
     /// of the generation in force has left, also while the others still count it among those that can have signed.
     fn has_lost_its_share(&self, member: MemberId) -> bool {
+        self.says_its_shares_are_over(member) && self.tell_that_it_has_left(member) == 0
+    }
+
+    fn says_its_shares_are_over(&self, member: MemberId) -> bool {
         let told = self.given.get(&member).map(|given| &given.signers);
-        let is_over = told.is_some_and(|told| told.members.is_empty() && told.is_changing);
-        is_over && self.tell_that_it_has_left(member) == 0
+        told.is_some_and(|told| told.members.is_empty() && told.is_changing)
+    }
+
+    /// Whether a member has no share in force: by its own word or by this disk, for no other need have answered; or by enough others.
+    fn holds_no_share(&self, member: MemberId) -> bool {
+        let is_told = self.tell_that_it_has_left(member) >= self.tellers;
+        is_told || self.says_its_shares_are_over(member) || lacks(&self.signers.present, member)
     }
 
     /// How many answers say that a member has no share, or none of the generation in force.
     fn tell_that_it_has_left(&self, member: MemberId) -> usize {
-        let lacks =
-            |members: &BTreeSet<MemberId>| !members.is_empty() && !members.contains(&member);
         let told = self.counted_answers().map(|given| &given.signers);
-        told.filter(|told| lacks(&told.members) || lacks(&told.present)).count()
+        told.filter(|told| lacks(&told.members, member) || lacks(&told.present, member)).count()
     }
 
     /// Whoever says so: a member that has dropped the key names no signers any more, not even itself.
@@ -241,30 +253,22 @@ impl RecoveryAnswers {
 
     /// Discards answers of superseded processes: their disks may be outdated.
     fn pass_over_superseded(&mut self, recorded: &BTreeMap<MemberId, Incarnation>) {
-        let reported: Vec<(MemberId, Incarnation)> =
-            self.given.iter().map(|(&member, given)| (member, given.incarnation)).collect();
-        for (member, reported) in reported {
-            let own = recorded.get(&member);
+        for (&member, &Given { incarnation: reported, .. }) in &self.given {
             let others = self.given.values().filter_map(|given| given.incarnations.get(&member));
-            match others.chain(own).max() {
-                Some(&known) if known > reported => {
-                    self.passed_over.insert(member, PassedOver::Superseded { reported, known });
-                }
-                _ => {}
+            if let Some(&known) =
+                others.chain(recorded.get(&member)).max().filter(|it| **it > reported)
+            {
+                self.passed_over.insert(member, PassedOver::Superseded { reported, known });
             }
         }
     }
 
     /// Discards answers of machines in whose place there are others: they do not know what those have signed.
     fn pass_over_replaced(&mut self) {
-        let told = |member: &MemberId| {
-            let others = self.given.iter().filter(|(teller, _)| *teller != member);
-            others.filter_map(|(_, given)| given.replaced.get(member)).copied().collect()
-        };
-        let all: Vec<(MemberId, Vec<CertificatePin>)> =
-            self.given.keys().map(|member| (*member, told(member))).collect();
-        for (member, told) in all {
-            if let Some(&certificate) = told.first().filter(|_| told.len() >= self.tellers) {
+        for &member in self.given.keys() {
+            let others = self.given.iter().filter(|(teller, _)| **teller != member);
+            let told: Vec<_> = others.filter_map(|(_, it)| it.replaced.get(&member)).collect();
+            if let Some(&&certificate) = told.first().filter(|_| told.len() >= self.tellers) {
                 self.passed_over.insert(member, PassedOver::Replaced { certificate });
             }
         }
@@ -277,8 +281,7 @@ impl RecoveryAnswers {
 
     /// Members whose answers count.
     pub(super) fn counted(&self) -> impl Iterator<Item = MemberId> + '_ {
-        let given = self.given.keys().copied();
-        given.filter(|member| !self.passed_over.contains_key(member))
+        self.counted_by_member().map(|(member, _)| *member)
     }
 
     /// Answers that do not count, and why.
@@ -304,7 +307,7 @@ impl RecoveryAnswers {
             let elsewhere =
                 reported.elsewhere.filter(|it| !has_no_share || *it != Elsewhere::LeftOut);
             // Who has left may not have heard of it, nor that the others have taken the chain out since.
-            let is_idle = reported.is_idle || self.tell_that_it_has_left(*member) >= self.tellers;
+            let is_idle = reported.is_idle || self.holds_no_share(*member);
             KnownWatermark { elsewhere, is_idle, ..reported.clone() }.told(now)
         };
         of.map(told).collect()

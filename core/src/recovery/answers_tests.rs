@@ -324,3 +324,24 @@ fn who_has_left_does_not_count_among_those_that_serve_a_chain() {
     assert!(!is_served(&[ME, 2, 4], 1));
     assert!(is_served(&[ME, 2, 4], 2), "one that may lie cannot say so alone");
 }
+
+/// Where the operator vouches for a disk, those that could say so need not have answered.
+#[test]
+fn who_has_no_share_by_this_disk_or_by_its_own_word_does_not_serve_a_chain() {
+    let (chain, key) = (ChainId::new("c").unwrap(), KeyId::from_bytes([1; 32]));
+    let is_served = |present: &[u64], is_over| {
+        let mut answers = RecoveryAnswers::new(id(ME), 2, ASKED);
+        let present = present.iter().map(|member| id(*member)).collect();
+        answers.know_signers(KnownSigners { present, ..KnownSigners::default() }, 1);
+        let mut answer = given(&[]);
+        let RecoveryBody::Given { watermarks, signers, .. } = &mut answer.body else { panic!() };
+        let record = Record::never_signed(UnixMillis(0));
+        watermarks.push(KnownWatermark::of(chain.clone(), key, &record, 0));
+        *signers = KnownSigners { is_changing: is_over, ..KnownSigners::default() };
+        answers.answer(id(4), answer, &BTreeMap::new());
+        answers.told(&chain, &key, UnixMillis(0))[0].is_served
+    };
+    assert!(is_served(&[ME, 2, 4], false));
+    assert!(!is_served(&[ME, 2, 3], false));
+    assert!(!is_served(&[ME, 2, 4], true));
+}

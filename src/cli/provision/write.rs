@@ -107,16 +107,14 @@ pub(in crate::cli) fn write_joining(
     let unfinished = Home::new(&out.unfinished);
     write_file(&unfinished.cosigner_toml(), settings_of(member, None).render().as_bytes())?;
     let mut names = vec!["keys".to_owned(), "state".to_owned()];
+    // I8: far above each incarnation that an earlier machine with this number can begin unheard, which would displace this one.
+    let batch = first_incarnation(member.id, listed.certificate, now.0)?;
     if identity.pin() == listed.certificate {
         // It has never signed anything, and can tell the others so.
-        write_later_state(&unfinished, first_incarnation(member.id, listed.certificate)?, now)?;
+        write_later_state(&unfinished, batch, now)?;
     } else {
         // The others know it by this certificate from now on, as after a renewal.
         write_file(&unfinished.certificate_key(), identity.to_bytes())?;
-        // I8: far above each incarnation that the lost machine can begin unheard, which would displace this one at the others.
-        let incarnation = Incarnation { number: now.0, id: random()? };
-        let batch =
-            put_incarnation(put_owner(Batch::new(), member.id, listed.certificate), incarnation);
         write_later_state(&unfinished, put_lost(batch), now)?;
         names.push("certificate.key".to_owned());
     }
@@ -208,12 +206,16 @@ fn write_watermark(
 /// Whose state it is, this disk's first incarnation (I8), and an empty Raft state.
 fn write_database(home: &Home, me: MemberId, identity: &Identity) -> Result<(), Failure> {
     let state = Store::create(&home.state_db())?;
-    state.commit_blocking(first_incarnation(me, identity.pin())?)?;
+    state.commit_blocking(first_incarnation(me, identity.pin(), 1)?)?;
     create_state(&state, FIRST_GENERATION).map_err(Failure::failed)
 }
 
-fn first_incarnation(me: MemberId, certificate: CertificatePin) -> Result<Batch, Failure> {
-    let incarnation = Incarnation { number: 1, id: random()? };
+fn first_incarnation(
+    me: MemberId,
+    certificate: CertificatePin,
+    number: u64,
+) -> Result<Batch, Failure> {
+    let incarnation = Incarnation { number, id: random()? };
     Ok(put_incarnation(put_owner(Batch::new(), me, certificate), incarnation))
 }
 
@@ -223,7 +225,7 @@ pub(in crate::cli) fn write_empty_state(
     certificate: CertificatePin,
     now: UnixMillis,
 ) -> Result<(), Failure> {
-    write_later_state(home, put_lost(first_incarnation(me, certificate)?), now)
+    write_later_state(home, put_lost(first_incarnation(me, certificate, 1)?), now)
 }
 
 /// The state of a member that the cluster did not begin with. The present time is its Raft generation: the other cosigners

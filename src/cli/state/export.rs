@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{is_floor, key_of, refused, verifies, words, writing};
+use super::{check_meant, is_floor, key_of, refused, verifies, words, writing};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::fs::write_new;
@@ -14,7 +14,7 @@ use crate::node::{MemberDisk, check_lone_disk, has_started_alone, keep_proof, me
 use crate::privval::sign_bytes;
 use crate::raft::{Settled, settled_in};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
-use crate::watermark::{Elsewhere, Mark, Record, WatermarkFile, peek, to_cometbft_state};
+use crate::watermark::{Elsewhere, Mark, Record, Stored, WatermarkFile, peek, to_cometbft_state};
 
 /// Write the watermark as CometBFT's `priv_validator_state.json`
 ///
@@ -58,6 +58,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let stored = peek(&home.watermarks(), chain, &key.id());
     let record = stored.map_err(|error| refused(home, chain, error))?.record;
     check_generation(home, &taken, chain, &record)?;
+    // The next signer of that other chain would begin too low.
+    let is_ahead =
+        |other: &Stored| taken.keys.contains_key(&other.chain) && other.record.hrs() > record.hrs();
+    check_meant(home, args.chain_id.as_ref(), chain, is_ahead)?;
     let replicated = replicated(&taken, chain, key);
     let (hrs, signed) = exported(chain, key, &record, &replicated);
     let pair = signed.map(|it| (it.sign_bytes.as_slice(), it.signature.as_bytes()));
@@ -88,6 +92,12 @@ pub(in crate::cli) fn hand_over(
     key: &PublicKey,
     is_proven: bool,
 ) -> Result<(), Failure> {
+    if peek(&home.watermarks(), chain, &key.id()).is_ok_and(|it| it.record.awaits_begin()) {
+        return Err(Failure::refused(format!(
+            "chain {chain}: this key waits for `cosigner begin`, so this cosigner does not know what it has signed. Take the state of \
+             the signer that was used last. If other cosigners have begun, export from those"
+        )));
+    }
     writing(home, taken, || {
         let opened = WatermarkFile::open(&home.watermarks(), chain, &key.id());
         let handed_over =

@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::{
-    ASKS_NEXT, HANDED_OVER, described, if_member, key_of, now, refused, verifies, words, writing,
+    ASKS_NEXT, HANDED_OVER, check_meant, described, if_member, key_of, now, refused, verifies,
+    words, writing,
 };
 use crate::cli::address::chain_id;
 use crate::cli::failure::{Exit, Failure};
@@ -87,6 +88,9 @@ impl From<Program> for Dialect {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
+    let takes_back =
+        peek(&home.watermarks(), chain, &key.id()).is_ok_and(|it| it.record.elsewhere().is_some());
+    check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
     let mut text = String::new();
     let mut marks = Vec::new();
     for path in &args.files {

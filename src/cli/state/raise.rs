@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _};
 
 use super::{
-    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, confirm, height, key_of, now,
-    refused, words,
+    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_meant, confirm, height, key_of,
+    now, refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
@@ -51,6 +51,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let floor = Record::floor(height, now()).with_elsewhere(before.elsewhere.filter(stays));
     let stays_handed_over = floor.elsewhere().is_some();
     let takes_back = before.elsewhere.is_some() && !stays_handed_over;
+    check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
     if takes_back && io::stdin().is_terminal() {
         let what = "was handed over to another signer, and this takes it back. If that one has stopped for good";
         confirm(format_args!("Chain {chain} {what}, type the chain id: "), chain.as_str())?;

@@ -6,9 +6,10 @@ use super::lead::{FINISHING, Members, Say, say_what_is_left};
 use super::{Member, Peers, Vault, lock, unexpected};
 use crate::custody::adopt::{split_elsewhere, whole_elsewhere};
 use crate::custody::holders::Holders;
-use crate::custody::{Adoption, Call, CallReply, CustodyError, Proposal, PublicShard, Shard};
+use crate::custody::{Adoption, Call, CallReply, CustodyError, Past, Proposal, PublicShard, Shard};
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
+use crate::watermark::Stored;
 
 /// The states of another program that come after the shares were made.
 const EARLIER_STATE: &str = "an earlier run has made the shares, above the states that it was given. If the other program has signed \
@@ -22,6 +23,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     pub async fn adopt(&self, shard: Shard, say: Say<'_>) -> Result<Adoption, CustodyError> {
         let (chain, kept, brought) = shard.open(self.me)?;
         let (public_key, is_whole) = (kept.public.public_key.clone(), kept.share.is_none());
+        let is_to_wait = kept.public.past == Some(Past::ToldLater);
         let is_it = |key: &ClusterKey| {
             key.threshold.is_none() == is_whole
                 && key.public_key.as_bytes() == public_key.0.as_slice()
@@ -59,11 +61,13 @@ impl<P: Peers, V: Vault> Member<P, V> {
                     self.complete(&chain, latest, &BTreeSet::new(), say).await?
                 }
             };
-            return if is_it(&key) {
-                Ok(Adoption::Done(key))
-            } else {
-                Err(CustodyError::HasKey(chain))
-            };
+            if !is_it(&key) {
+                return Err(CustodyError::HasKey(chain));
+            }
+            if is_to_wait && !self.awaits_begin(&chain).await? {
+                return Err(CustodyError::DoesNotWait(chain));
+            }
+            return Ok(Adoption::Done(key));
         }
 
         let (shards, missing) = self.shards_of_all(&chain, &local.cluster.signers()).await?;
@@ -83,6 +87,11 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let proposal = Proposal { dealers, shards: Some(shards), ..proposal };
         let generation = self.carry_out(proposal, say).await?;
         Ok(Adoption::Done(self.complete(&chain, generation, &BTreeSet::new(), say).await?))
+    }
+
+    async fn awaits_begin(&self, chain: &ChainId) -> Result<bool, CustodyError> {
+        let stored = self.marks(chain).await?.and_then(|bytes| Stored::from_bytes(&bytes.0));
+        Ok(stored.is_some_and(|it| it.record.awaits_begin()))
     }
 
     /// Has all members list a whole key, once each has it from its own operator.

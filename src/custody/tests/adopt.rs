@@ -78,6 +78,14 @@ async fn the_last_shard_makes_shares_of_the_same_key_that_the_shards_do_not_fit(
 }
 
 #[tokio::test]
+async fn a_key_that_an_earlier_run_has_given_a_state_is_not_taken_to_wait() {
+    let dealt = dealt(7, 2, 3);
+    let (world, _) = import_all([1, 2, 3].map(|of| shard(&dealt, of, of, 2, at(5)))).await;
+    let again = import(&world, 3, shard(&dealt, 3, 3, 2, Some(Past::ToldLater))).await;
+    assert_eq!(again, Err(CustodyError::DoesNotWait(chain())));
+}
+
+#[tokio::test]
 async fn shards_that_do_not_fit_are_refused_before_anything_is_stored() {
     let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
     let own = |of: u16| shard(&dealt, of, of, 2, at(5));

@@ -18,7 +18,7 @@ use crate::home::{
 use crate::node::control_socket::line::CertificateChange;
 use crate::node::reload::Reload;
 use crate::ops::ChangeStatus;
-use crate::types::{ChainId, Cluster, MemberId, members_and_verb};
+use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 
 /// How often the others are asked.
 const LOOK_AGAIN: Duration = Duration::from_millis(500);
@@ -231,6 +231,15 @@ impl ChangeKeeper {
             // It has approved, and its own next look tells its shares so.
             Err(why) if why.waits_for_others().is_some() => {
                 return waits(why.to_string(), "wait a moment");
+            }
+            // Its disk has gone back meanwhile. No attempt helps, and nobody has run a command.
+            Err(CustodyError::Outdated(others)) => {
+                let text = format!(
+                    "member {} is to make the new shares, but has former ones",
+                    self.parts.me
+                );
+                let remedy = format!("run `cosigner reshare` on one of {}", name_members(&others));
+                return waits(text, &remedy);
             }
             Err(why) => {
                 warn!(%why, "the approved change: new shares could not be made");

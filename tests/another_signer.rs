@@ -88,6 +88,14 @@ fn start(cluster: &mut Cluster, ids: &[usize]) {
     }
 }
 
+fn without_chains(cluster: &Cluster, id: usize) {
+    crate::findings::edit(cluster, id, |text| {
+        let mut all: toml::Table = text.parse().unwrap();
+        all.retain(|table, _| !["chain", "validator"].contains(&table));
+        all.to_string()
+    });
+}
+
 /// Its witness is where the environment of each start says.
 fn by_environment(home: &Path) {
     let settings = fs::read_to_string(home.join("cosigner.toml")).unwrap();
@@ -492,9 +500,7 @@ fn no_disk_from_before_a_chain_was_taken_out_is_current_once_a_start_has_set_out
         let is_alone = stop_all(&mut cluster).len() == 1;
         let path = cluster.home(1).join("cosigner.toml");
         let with = fs::read_to_string(&path).unwrap();
-        let mut without: toml::Table = with.parse().unwrap();
-        without.retain(|name, _| !["chain", "validator"].contains(&name));
-        fs::write(&path, without.to_string()).unwrap();
+        without_chains(&cluster, 1);
         let locked = fs::File::open(disk::watermark_file(cluster.home(1))).unwrap();
         locked.lock().unwrap();
         cluster.start(1);
@@ -934,6 +940,29 @@ fn an_older_disk_is_refused_for_a_chain_whose_file_was_damaged_in_this_boot() {
 }
 
 #[test]
+fn a_member_that_was_removed_with_the_last_key_brings_no_chain_back() {
+    let (mut cluster, mut asker) = started(Shape::file(3));
+    signs(&mut asker, 3, 1);
+    cluster.terminate(2);
+    signs(&mut asker, 5, 1);
+    let image = disk::snapshot(&mut cluster, 1, ".", "image");
+    // Member 3 is given up, and goes on serving the chain.
+    stop_all(&mut cluster);
+    for id in [1, 2] {
+        without_chains(&cluster, id);
+        start(&mut cluster, &[id]);
+        cluster.terminate(id);
+        told(cluster.home(id), &["member", "remove", "3"], "");
+    }
+    disk::copy(&image, cluster.home(1));
+    cluster.reboot(1);
+    cluster.start(3);
+    cluster.start(2);
+    start(&mut cluster, &[1]);
+    assert!(done(&cluster, 1, &["show"]).contains("handed over"), "{}", cluster.log(1));
+}
+
+#[test]
 fn members_that_have_left_prove_no_disk() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     signs(&mut asker, 10, 1);
@@ -955,11 +984,7 @@ fn members_that_have_left_prove_no_disk() {
     disk::copy(&image, cluster.home(1));
     cluster.reboot(1);
     for id in [2, 3] {
-        crate::findings::edit(&cluster, id, |text| {
-            let mut all: toml::Table = text.parse().unwrap();
-            all.retain(|table, _| !["chain", "validator"].contains(&table));
-            all.to_string()
-        });
+        without_chains(&cluster, id);
         cluster.start(id);
     }
     cluster.start(1);

@@ -298,7 +298,7 @@ pub struct KnownSigners {
     pub members: BTreeSet<MemberId>,
     /// Members get shares or lose them now.
     pub is_changing: bool,
-    /// Those with a share of the generation in force; empty if the sender, or its release, does not say.
+    /// Those with a share of the generation in force, or else all members; empty if the sender's release does not say.
     pub present: BTreeSet<MemberId>,
 }
 

@@ -85,6 +85,15 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             format!("chain {id} is at {height}, and its key waits for `cosigner begin`"),
         );
     }
+    if record.elsewhere().is_some() {
+        return Finding::problem(
+            CHAIN,
+            format!(
+                "chain {id} is at {height}, and was handed over to another signer: nothing is signed"
+            ),
+            "take it out of cosigner.toml. Or stop that signer for good, and give its state to `cosigner begin`",
+        );
+    }
     let next = Height::new(height.get().saturating_add(1)).unwrap_or(*height);
     if let Some(ceiling) = record.ceiling().filter(|ceiling| next > *ceiling) {
         return Finding::problem(
@@ -205,6 +214,8 @@ mod tests {
         assert_eq!(of(&record, 1, true).level, Level::Warning, "it is catching up");
         let never = Record::never_signed(TODAY);
         assert_eq!(of(&never, 9_000_000, false).level, Level::Ok);
+        let away = record.clone().with_elsewhere(Some(crate::watermark::Elsewhere::HandedOver));
+        assert!(of(&away, 50_100, false).text.contains("was handed over"));
         let found = of(&record.with_ceiling(Some(height(50_100))), 50_100, false);
         assert!(found.text.contains("nothing is signed above the ceiling 50100"), "{found:?}");
     }

@@ -567,7 +567,11 @@ impl StateRecovery {
             let incarnation = self.signed_incarnation.incarnation();
             let incarnations = cx.incarnations.values().cloned().collect();
             let watermarks = pending.watermarks;
-            let signers = known_signers(&cx.participant, &self.unserved);
+            let mut signers = known_signers(&cx.participant, &self.unserved);
+            // Without a key, this member still knows who is no member any more, and must not count as serving a chain.
+            if signers.present.is_empty() {
+                signers.present.clone_from(&cx.members);
+            }
             let replaced = BTreeMap::new();
             let body =
                 RecoveryBody::Given { incarnation, watermarks, incarnations, signers, replaced };

@@ -115,6 +115,6 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<(), Failure> {
 
 pub(super) fn remove(home: &Home, args: &RemoveArgs) -> Result<(), Failure> {
     let leaving = args.members.clone();
-    let step = "Do the same on the next member that stays.".to_owned();
+    let step = "Do the same on the next member that stays. Stop each one that has left for good, and destroy its home.".to_owned();
     print(&(changed(home, &MemberChange::Remove(leaving))? + &next_steps(&[step])))
 }

@@ -786,7 +786,8 @@ fn a_chain_that_was_away_signs_only_after_it_was_told_what_was_signed_since() {
     );
     fs::write(settings(&cluster, 3), &with).unwrap();
     start(&mut cluster, &[3]);
-    assert_eq!(cluster.status(3)["chains"][0]["ceiling"], serde_json::Value::Null);
+    let has_followed = || cluster.status(3)["chains"][0]["ceiling"].is_null();
+    wait::until(PATIENCE, || cluster.log(3), has_followed);
 
     let all = stop_all(&mut cluster);
     let with: Vec<String> =

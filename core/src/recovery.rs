@@ -119,11 +119,8 @@ impl Recovery {
             own.unread_chains().into_iter().find(|(chain, key)| told(chain, key).is_empty());
         if let Some((chain, _)) = unknown {
             let is_new = self.answers.pass_over_ignorant(&chain);
-            return Err(if is_new {
-                NotAdopted::UnknownToAll(chain)
-            } else {
-                NotAdopted::TooFewAnswers
-            });
+            let news = is_new.then_some(NotAdopted::UnknownToAll(chain));
+            return Err(news.unwrap_or(NotAdopted::TooFewAnswers));
         }
         let mut served = Vec::new();
         for (chain, key) in own.keys() {

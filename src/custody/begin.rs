@@ -1,7 +1,7 @@
 //! When a key that waits for its old signer begins. Pure: `node::begin_keeper` asks the others and tells the engine.
 //!
 //! A member begins with the state that its own operator has approved, as soon as enough members to sign have the same word from theirs.
-//! The others follow those that sign, as they would in a state recovery.
+//! The others follow those that sign. So does a member whose chain was left out, and is back.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -40,8 +40,6 @@ pub(crate) struct StateRecovery {
     lost: bool,
     /// When to stop waiting for peers that have not answered.
     stop_waiting_at: Option<Instant>,
-    /// Enough have answered, but all are heard about a chain that comes back, until then.
-    hears_all_until: Option<Instant>,
     /// Whether to announce this incarnation to each member that connects.
     tells_all: bool,
     pending: Vec<PendingAnswer>,
@@ -110,7 +108,6 @@ impl StateRecovery {
             unserved,
             lost,
             stop_waiting_at,
-            hears_all_until: None,
             tells_all: options.tells_all,
             pending,
         }
@@ -340,28 +337,19 @@ impl StateRecovery {
             None => cx.fault(peer, Misbehaviour::WrongRecoveryAnswer),
             Some(Progress::Wait) => {}
             Some(Progress::BeginAbove(number)) => self.begin_above(cx, number),
-            Some(Progress::Enough) => self.hear_all(cx),
+            Some(Progress::Enough) => self.adopt_if_enough(cx),
         }
     }
 
-    /// Whether the others have gone on with a chain that comes back is best known to all of them together.
-    fn hear_all(&mut self, cx: &mut Context) {
-        let Phase::Asking(recovery) = &self.phase else { return };
-        if !recovery.is_enough(&cx.participant, cx.wall) {
-            return;
-        }
-        let heard = recovery.counted().len().saturating_add(1);
-        let until = *self.hears_all_until.get_or_insert(cx.now + ANSWER_TIMEOUT);
-        if heard >= cx.members.len() || cx.now >= until || !cx.participant.has_left_out() {
+    /// Also where the operator vouches for this disk, a limit that too few have told may yet be confirmed.
+    fn adopt_if_enough(&mut self, cx: &mut Context) {
+        if matches!(&self.phase, Phase::Asking(it) if it.is_enough(&cx.participant, cx.wall)) {
             self.adopt(cx);
         }
     }
 
     /// Stops waiting for missing answers if the operator vouches for this disk.
     pub(crate) fn stop_waiting(&mut self, cx: &mut Context) {
-        if self.hears_all_until.is_some() {
-            self.hear_all(cx);
-        }
         let Phase::Asking(recovery) = &self.phase else { return };
         if self.stop_waiting_at.is_some_and(|at| cx.now >= at) {
             let counted = recovery.counted();
@@ -383,7 +371,6 @@ impl StateRecovery {
         );
         self.phase = Phase::Beginning(recovery.again());
         self.stop_waiting_at = None;
-        self.hears_all_until = None;
         cx.effects.push(Effect::BeginIncarnation { number });
     }
 

@@ -153,7 +153,7 @@ impl World {
     fn note_begun(&mut self, pid: Pid) {
         self.processes.get_mut(&pid).unwrap().approved.note_begun(chain());
         let is_first = !std::mem::replace(&mut self.old_signer.has_key_begun, true);
-        self.figures.begun_keys += u64::from(is_first);
+        self.figures.begun_keys += u64::from(is_first && self.has(Trouble::OldSigner));
     }
 }
 

@@ -7,7 +7,7 @@ use cosigner::custody::ApprovedStates;
 use super::begin::begin_keeper;
 use super::disk::Fate;
 use super::home::forget_memory;
-use super::plan::{MS, Trouble};
+use super::plan::MS;
 use super::share_maker::share_maker;
 use super::start::{Beginning, Begun, NotBegun};
 use super::world::{Event, Pid, Process, World};
@@ -120,7 +120,7 @@ impl World {
         self.begin_write(pid);
         self.set_timer(pid);
         self.dial_all(pid);
-        if serves && self.has(Trouble::OldSigner) {
+        if serves {
             self.spawn(pid, begin_keeper(pid, member, self.tasks.outside.clone()));
         }
         let leader = self.validators.leader;

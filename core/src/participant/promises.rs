@@ -8,8 +8,7 @@ use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
-    Elsewhere, JumpLimit, Mark, Record, Told, Watermarked, has_unconfirmed_limit, highest,
-    merge_records,
+    JumpLimit, Mark, Record, Told, Watermarked, has_unconfirmed_limit, highest, merge_records,
 };
 
 impl Participant {
@@ -94,12 +93,6 @@ impl Participant {
         all.max().unwrap_or(1)
     }
 
-    /// Whether a chain comes back that was not served here for a while.
-    pub fn has_left_out(&self) -> bool {
-        let is_left_out = |record: &Record| record.elsewhere() == Some(Elsewhere::LeftOut);
-        self.chains.values().any(|state| is_left_out(&state.record))
-    }
-
     pub(crate) fn keys(&self) -> Vec<(ChainId, KeyId)> {
         self.chains.iter().map(|(chain, state)| (chain.clone(), state.key.id)).collect()
     }
@@ -161,8 +154,7 @@ impl Participant {
         Some(state.record.clone())
     }
 
-    /// These are the records of others that sign for a chain which this member does not. If a state recovery would go on with them, it
-    /// does so now. Returns the record to write.
+    /// Others with proven disks sign for a chain now, and this member does not. Returns the record to write, if they are enough.
     pub fn follow(&mut self, chain: &ChainId, told: &[Told], now: UnixMillis) -> Option<Record> {
         self.state_current.as_ref()?;
         let state = self.chains.get_mut(chain).filter(|it| it.record.elsewhere().is_some())?;
@@ -184,6 +176,9 @@ impl Participant {
         let own = (!state.unread).then_some(&state.record);
         let merged = merge_records(own, told, state.weakest_threshold(), now);
         let record = merged.unwrap_or_else(|| state.record.clone()).with_lowest(lowest);
+        // Answers may be old, or of old disks: only `follow` takes a chain back.
+        let elsewhere = record.elsewhere().or(own.and_then(Record::elsewhere));
+        let record = record.with_elsewhere(elsewhere);
         // Rewrite a damaged file even if the record does not change.
         if state.receipt.is_some() && record == state.record {
             return None;

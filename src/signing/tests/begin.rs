@@ -83,3 +83,20 @@ fn a_member_does_not_follow_where_its_own_operator_has_handed_the_chain_over() {
     cluster.run();
     assert_eq!(record(&cluster, 1).elsewhere(), Some(Elsewhere::HandedOver));
 }
+
+/// An answer counts however old it is, and may be that of a disk that has gone back.
+#[test]
+fn no_state_recovery_takes_a_chain_back() {
+    let mut cluster = Cluster::of_leaders(2, 3);
+    let left_out = Record::never_signed(NOW).with_elsewhere(Some(Elsewhere::LeftOut));
+    let records = vec![left_out; 2];
+    cluster.input(id(1), Input::TakeOver { chain: chain(), records, lowest: 0 });
+    cluster.run();
+    cluster.reboot(id(1));
+    cluster.join(id(1), &[id(2), id(3)]);
+    assert!(cluster.is_state_current(id(1)));
+    assert_eq!(record(&cluster, 1).elsewhere(), Some(Elsewhere::LeftOut));
+    cluster.input(id(1), Input::Follow(chain(), vec![signing_at(9); 2]));
+    cluster.run();
+    assert_eq!(record(&cluster, 1).elsewhere(), None);
+}

@@ -14,7 +14,8 @@ use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_
 use crate::support::holders::{admit, all_reshare, join, leave, told, without_reload};
 use crate::support::{disk, gave, key, wait};
 use cosigner::keystore::Keystore;
-use cosigner::types::{ChainId, MemberId, PublicKey};
+use cosigner::types::{ChainId, Height, KeyId, MemberId, PublicKey, UnixMillis};
+use cosigner::watermark::{self, Record, WatermarkFile};
 
 /// The machine may be busy with other work.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -241,7 +242,7 @@ fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() 
     done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
     refused(&mut cluster, &["other-1"]);
     // Nor is it enough that a lost file was never signed with.
-    let lost = cosigner::watermark::file_name(&ChainId::new("other-1").unwrap(), &public.id());
+    let lost = watermark::file_name(&ChainId::new("other-1").unwrap(), &public.id());
     fs::remove_file(home.join("state/watermarks").join(lost)).unwrap();
     done(&cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
     refused(&mut cluster, &["other-1"]);
@@ -516,12 +517,29 @@ fn no_disk_from_before_a_chain_was_taken_out_is_current_once_a_start_has_set_out
 }
 
 #[test]
+fn a_node_alone_takes_no_command_for_a_chain_that_is_out_as_one_for_the_other() {
+    let cluster = Cluster::new(Shape::file(1));
+    let (out, key) = (ChainId::new("out-1").unwrap(), KeyId::from_bytes([1; 32]));
+    let record = Record::floor(Height::new(10).unwrap(), UnixMillis(1));
+    WatermarkFile::create(&cluster.home(1).join("state/watermarks"), &out, &key, &record).unwrap();
+    let export = ["state", "export", "--disk-is-never-restored"];
+    for (args, says) in [
+        (&export[..], "--chain-id is missing"),
+        (&["begin", "--state-height", "15"], "--chain-id is missing"),
+        (&["state", "export", "--chain-id", "out-1"], "put its [[chain]] back"),
+    ] {
+        let (code, said) = crate::changes::run(cluster.home(1), args, "");
+        assert!(code == 2 && said.contains(says), "{said}");
+    }
+}
+
+#[test]
 fn a_member_whose_settings_are_empty_hands_nothing_over() {
     let mut cluster = Cluster::new(Shape::new(2, 3));
     fs::write(cluster.home(1).join("cosigner.toml"), "").unwrap();
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(2));
-    let files = cosigner::watermark::list(&cluster.home(1).join("state/watermarks")).unwrap();
+    let files = watermark::list(&cluster.home(1).join("state/watermarks")).unwrap();
     assert_eq!(files[0].as_ref().unwrap().record.elsewhere(), None);
 }
 

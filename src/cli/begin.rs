@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::address::{chain_id, unknown_chain, which_chain};
 use super::running::ask;
-use super::state::{Program, height, is_floor, now, read_state_file};
+use super::state::{Program, check_meant, height, is_floor, now, read_state_file};
 use super::{Failure, note, print};
 use crate::cli::change::approve::is_confirmed;
 use crate::config::Overrides;
@@ -93,6 +93,7 @@ fn waiting_key(home: &Home, named: Option<&ChainId>) -> Result<(ChainId, PublicK
     let keys = consensus_keys(home)?;
     let only = keys.keys().next().filter(|_| keys.len() == 1);
     let chain = named.or(only).ok_or_else(|| which_chain(keys.keys()))?;
+    check_meant(home, named, chain, |_| true)?;
     let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
     Ok((chain.clone(), key.clone()))
 }

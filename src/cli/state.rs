@@ -212,12 +212,20 @@ fn key_of<'c>(
         _ => None,
     };
     let chain = named.or(only).ok_or_else(|| which_chain(keys.keys()))?;
-    keys.get_key_value(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))
+    keys.get_key_value(chain).ok_or_else(|| {
+        let mut unknown = unknown_chain(chain, keys.keys());
+        if taken.state.is_none() {
+            unknown
+                .message
+                .push_str(". If it was taken out, put its [[chain]] back into cosigner.toml first");
+        }
+        unknown
+    })
 }
 
 /// Refuses the `chain` that [`key_of`] has chosen, if none was named and the home has the watermark of another one for which that
 /// `would_harm`: the operator may mean the chain that he has taken out.
-fn check_meant(
+pub(super) fn check_meant(
     home: &Home,
     named: Option<&ChainId>,
     chain: &ChainId,

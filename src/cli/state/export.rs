@@ -59,8 +59,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let record = stored.map_err(|error| refused(home, chain, error))?.record;
     check_generation(home, &taken, chain, &record)?;
     // The next signer of that other chain would begin too low.
-    let is_ahead =
-        |other: &Stored| taken.keys.contains_key(&other.chain) && other.record.hrs() > record.hrs();
+    let is_ahead = |other: &Stored| other.record.hrs() > record.hrs();
     check_meant(home, args.chain_id.as_ref(), chain, is_ahead)?;
     let replicated = replicated(&taken, chain, key);
     let (hrs, signed) = exported(chain, key, &record, &replicated);

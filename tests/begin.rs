@@ -129,7 +129,7 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     assert!(it.begin(leader).contains("has begun here already"));
     let (code, said) = withdraw(&it.cluster, first);
     assert!(code == 3 && said.contains("too late"), "{said}");
-    assert!(withdraw(&it.cluster, leader).1.contains("too late"), "it has only followed");
+    assert!(withdraw(&it.cluster, leader).1.contains("no other signer"), "it has only followed");
 }
 
 #[test]

@@ -177,8 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn the_old_signer_may_go_on_only_if_all_say_that_they_wait_without_an_approval_and_never_signed()
-     {
+    fn the_old_signer_may_go_on_only_if_all_wait_unapproved_and_never_signed() {
         let (waiting, signed) =
             (Record::before_begin(NOW), Record::floor(Height::new(9).unwrap(), NOW));
         let (none, mut approved) = (ApprovedStates::default(), ApprovedStates::default());

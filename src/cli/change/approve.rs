@@ -62,18 +62,21 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 fn withdraw(home: &Home) -> Result<(), Failure> {
-    let Withdrawal { changed, concerned, mut ways_back } = begin::withdraw(home)?;
+    let Withdrawal { changed, concerned, ways_back } = begin::withdraw(home)?;
     let was_change =
         !changed && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
     let done = match (changed, was_change) {
         (true, _) => "withdrawn on this member",
         (_, true) => {
-            ways_back.retain(|chain, _| concerned.contains(chain));
             "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it"
         }
         _ => "no approval waits on this member",
     };
-    let lines: String = ways_back.iter().map(|(chain, way)| begin::way_back(chain, way)).collect();
+    let line = |(chain, way)| match concerned.contains(chain) {
+        true => begin::way_back(chain, way),
+        false => format!("chain {chain} is signed for here: no other signer may use its key\n"),
+    };
+    let lines: String = ways_back.iter().map(line).collect();
     let is_closed =
         ways_back.iter().any(|(chain, way)| concerned.contains(chain) && !way.is_open());
     match is_closed {

@@ -226,6 +226,14 @@ fn a_machine_takes_the_place_of_a_lost_one_in_five_commands() {
 }
 
 #[test]
+fn no_machine_is_replaced_without_which_too_few_have_a_share() {
+    let (cluster, _asker) = started(Shape::new(3, 3));
+    let line = format!("3=127.0.0.1:9 sha256:{}", "ab".repeat(32));
+    let (code, said) = run(cluster.home(1), &["propose", "--replace", &line], "");
+    assert!(code == 2 && said.contains("too few with a share"), "{said}");
+}
+
+#[test]
 fn a_machine_joins_members_of_which_one_was_replaced_twice() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     for (lost, [first, second]) in [(2, [1, 3]), (2, [1, 3]), (3, [1, 2])] {

@@ -76,6 +76,11 @@ pub enum ChangeError {
         "no member with a share would stay: let the new ones join first, and the others leave in a second change"
     )]
     NobodyStays,
+    #[error(
+        "too few with a share of chain {0} would stay to make one for a new machine. If the old one still runs, let the new one join \
+         first, and remove the old one then. If it is lost, put its backup back"
+    )]
+    TooFewStay(ChainId),
     #[error(transparent)]
     Address(#[from] ValueError),
     #[error(transparent)]
@@ -114,6 +119,10 @@ impl Change {
         change.check_members()?;
         let (grown, wish) = (change.grown(list)?, change.wish_of(threshold));
         for (chain, present) in split_keys(list) {
+            let is_kept = |member: &&MemberId| !change.is_new(**member);
+            if present.members.iter().filter(is_kept).count() < present.threshold.t().into() {
+                return Err(ChangeError::TooFewStay(chain.clone()));
+            }
             change.thresholds.insert(chain.clone(), present.wanted(&grown, &wish)?.threshold.t());
         }
         Ok(change)

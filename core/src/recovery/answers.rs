@@ -125,6 +125,10 @@ impl RecoveryAnswers {
 
     /// Whether every signature that this member may have taken part in is known to one that has answered.
     pub(super) fn is_enough(&self) -> bool {
+        // This disk would go on letting the old machine in, and the next one that goes back could sign with both.
+        if self.passed_over.values().any(|why| matches!(why, PassedOver::Replaced { .. })) {
+            return false;
+        }
         let has_agreed = match self.signers.members.is_empty() && self.somebody_signs() {
             // It has no share: what enough others say together.
             true => self.known_signers().any(|known| self.have_agreed_on(&known.members)),
@@ -266,7 +270,9 @@ impl RecoveryAnswers {
 
     /// Discards answers of machines in whose place there are others: they do not know what those have signed.
     fn pass_over_replaced(&mut self) {
-        for &member in self.given.keys() {
+        self.passed_over.retain(|_, why| !matches!(why, PassedOver::Replaced { .. }));
+        let named = self.given.values().flat_map(|given| given.replaced.keys());
+        for &member in named.filter(|member| **member != self.me) {
             let others = self.given.iter().filter(|(teller, _)| **teller != member);
             let told: Vec<_> = others.filter_map(|(_, it)| it.replaced.get(&member)).collect();
             if let Some(&&certificate) = told.first().filter(|_| told.len() >= self.tellers) {

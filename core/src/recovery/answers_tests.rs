@@ -151,6 +151,11 @@ fn a_machine_in_whose_place_there_is_another_does_not_count() {
         recovery.answer(id(2), from_two, &recorded);
         assert_eq!(recovery.answer(id(3), given(&[]), &recorded), expected);
     }
+    // Nor do enough others, before this member has accepted the new machine: then they tell of it no more.
+    let mut recovery = RecoveryAnswers::new(id(ME), 2, ASKED);
+    recovery.answer(id(2), told(&[5]), &recorded);
+    assert_eq!(recovery.answer(id(3), given(&[]), &recorded), Progress::Wait);
+    assert_eq!(recovery.answer(id(2), given(&[]), &recorded), Progress::Enough);
 }
 
 #[test]

@@ -520,12 +520,14 @@ fn no_disk_from_before_a_chain_was_taken_out_is_current_once_a_start_has_set_out
 fn a_node_alone_takes_no_command_for_a_chain_that_is_out_as_one_for_the_other() {
     let cluster = Cluster::new(Shape::file(1));
     let (out, key) = (ChainId::new("out-1").unwrap(), KeyId::from_bytes([1; 32]));
-    let record = Record::floor(Height::new(10).unwrap(), UnixMillis(1));
+    let record =
+        Record::floor(Height::new(10).unwrap(), UnixMillis(1)).with_ceiling(Height::new(12).ok());
     WatermarkFile::create(&cluster.home(1).join("state/watermarks"), &out, &key, &record).unwrap();
     let export = ["state", "export", "--disk-is-never-restored"];
     for (args, says) in [
         (&export[..], "--chain-id is missing"),
         (&["begin", "--state-height", "15"], "--chain-id is missing"),
+        (&["state", "ceiling", "--clear"], "--chain-id is missing"),
         (&["state", "export", "--chain-id", "out-1"], "put its [[chain]] back"),
     ] {
         let (code, said) = crate::changes::run(cluster.home(1), args, "");

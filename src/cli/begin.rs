@@ -64,7 +64,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let last = LastSigned::of(&chain, &args.mark(&chain, &key)?);
     check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref())?;
     let stored = peek(&home.watermarks(), &chain, &key.id());
-    if stored.is_ok_and(|it| it.record.elsewhere() == Some(Elsewhere::HandedOver)) {
+    let is_handed_over =
+        stored.is_ok_and(|it| it.record.elsewhere() == Some(Elsewhere::HandedOver));
+    if is_handed_over && home.cluster_toml().exists() {
         note(format_args!(
             "this chain was handed over: approve on ALL other cosigners, also after it has begun. None follows by itself"
         ));

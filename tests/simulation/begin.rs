@@ -22,6 +22,8 @@ const STALE: i64 = 3;
 pub struct OldSigner {
     /// Its last height, once it has stopped.
     pub last: Option<i64>,
+    /// What the operators give instead, since a member has refused that.
+    instead: Option<i64>,
     /// Members whose operators approve a stale state, at any time: one fewer than sign together.
     careless: BTreeSet<MemberId>,
     /// The operators have broken the move off, and only withdraw.
@@ -86,14 +88,14 @@ impl World {
         let above_chain = self.highest() + 1;
         let process = self.processes.get_mut(&pid).unwrap();
         let is_careless = !self.calm && self.old_signer.careless.contains(&process.member);
-        let Some(mut height) = is_careless.then_some(STALE).or(self.old_signer.last) else {
-            return;
-        };
+        let agreed =
+            self.old_signer.last.map(|last| self.old_signer.instead.unwrap_or(last).max(last));
+        let Some(mut height) = is_careless.then_some(STALE).or(agreed) else { return };
         let mut approve =
             |height| process.approved.approve(chain(), up_to(height), own.record.as_ref());
         // The refusal asks for a height that the chain has not reached, and the page for an old signer that has stopped.
         if approve(height).is_err() && self.old_signer.last.is_some() {
-            height = above_chain;
+            (height, self.old_signer.instead) = (above_chain, Some(above_chain));
             approve(height).unwrap();
         }
         self.story.tell(self.now, pid, || format!("its operator approves height {height}"));

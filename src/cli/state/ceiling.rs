@@ -1,11 +1,13 @@
 //! `state ceiling`.
 
-use super::{ASKS_NEXT, HANDED_OVER, height, if_member, key_of, refused, words, writing};
+use super::{
+    ASKS_NEXT, HANDED_OVER, check_meant, height, if_member, key_of, refused, words, writing,
+};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::types::{ChainId, Height};
-use crate::watermark::{WatermarkFile, peek};
+use crate::watermark::{Stored, WatermarkFile, peek};
 
 /// Set or remove the height above which nothing is signed
 ///
@@ -50,6 +52,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             "chain {chain}: {HANDED_OVER}. A ceiling says nothing of that: nothing was changed"
         )));
     }
+    let has_ceiling = |other: &Stored| other.record.set_ceiling().is_some();
+    check_meant(home, args.chain_id.as_ref(), chain, has_ceiling)?;
     let record = writing(home, &taken, || {
         let opened = WatermarkFile::open(&home.watermarks(), chain, &key.id());
         let (mut file, record, _) = opened.map_err(|error| refused(home, chain, error))?;

@@ -10,7 +10,7 @@ use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_disk};
+use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_disk, typed};
 use crate::support::holders::{admit, all_reshare, join, leave, told, without_reload};
 use crate::support::{disk, gave, key, wait};
 use cosigner::keystore::Keystore;
@@ -533,6 +533,29 @@ fn a_node_alone_takes_no_command_for_a_chain_that_is_out_as_one_for_the_other() 
         let (code, said) = crate::changes::run(cluster.home(1), args, "");
         assert!(code == 2 && said.contains(says), "{said}");
     }
+}
+
+#[test]
+fn a_boot_record_that_a_new_state_does_not_know_of_proves_no_image() {
+    let mut cluster = Cluster::new(Shape::new(2, 3));
+    let home = cluster.home(1).to_owned();
+    // Its boot record is in a place that every start of this user finds.
+    by_environment(&home);
+    fs::remove_file(home.join("state/witness_dir")).unwrap();
+    start(&mut cluster, &[1, 2, 3]);
+    cluster.terminate(1);
+    let image = cluster.directory().join("image");
+    disk::copy(&home, &image);
+    fs::remove_dir_all(home.join("state")).unwrap();
+    typed(&home, "rejoin", "rejoin");
+    let mut elsewhere = cluster.start_command(1, &home);
+    elsewhere.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
+    cluster.start_by(1, elsewhere);
+    wait::some(PATIENCE, || cluster.log(1), || is_free(&cluster, 1));
+    stop_all(&mut cluster);
+    disk::copy(&image, &home);
+    let (code, said) = state(&cluster, 1, &["export"]);
+    assert!(code == Some(3) && said.contains("nothing proves"), "{said}");
 }
 
 #[test]

@@ -122,12 +122,10 @@ impl Recovery {
             let news = is_new.then_some(NotAdopted::UnknownToAll(chain));
             return Err(news.unwrap_or(NotAdopted::TooFewAnswers));
         }
-        let mut served = Vec::new();
-        for (chain, key) in own.keys() {
-            if let Some(record) = own.merge(&chain, &told(&chain, &key), 0, now) {
-                served.push((chain, record));
-            }
-        }
+        let keys = own.keys().into_iter();
+        let merged =
+            |(chain, key)| own.merge(&chain, &told(&chain, &key), 0, now).map(|it| (chain, it));
+        let served: Vec<(ChainId, Record)> = keys.filter_map(merged).collect();
         let mut reported = answers.reported_chains();
         reported.retain(|(chain, key)| own.key_id(chain) != Some(*key));
         let unserved = unserved.merge(reported, told, now);

@@ -55,8 +55,8 @@ impl BootRecordPlaces {
         Self { present, earlier }
     }
 
-    /// These, and where another start by this user would have had its own: a node alone has nobody else who remembers, and an
-    /// old disk may have another note, or none.
+    /// These, and where another start by this user would have had its own: an old disk may have another note, and a new state has
+    /// none.
     pub fn all_of_this_user(&self) -> BTreeSet<PathBuf> {
         let user = geteuid().as_raw();
         let mut all: BTreeSet<PathBuf> = self.all().map(Path::to_owned).collect();

@@ -230,7 +230,7 @@ fn check_no_other_home(
 }
 
 /// Also by another path, such as `/var/run` for `/run`.
-fn is_same_file(one: &Path, other: &Path) -> bool {
+pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
     let id = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
     one == other || id(one).is_some_and(|one| Some(one) == id(other))
 }

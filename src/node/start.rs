@@ -42,7 +42,7 @@ use super::share_calls::OtherMembers;
 use super::share_maker::{HomeVault, ShareMaker, others_of};
 use super::signals::Signals;
 use super::signing_thread::{Dialling, EngineParts, Network, Signer, spawn_signing, stopped};
-use super::startup_check::{Found, next_incarnation};
+use super::startup_check::{Found, disown_forgotten_boot_records, next_incarnation};
 use super::status_source::{Observed, StatusSource};
 use super::unserved_key::unserved_key;
 use super::watermark_files::{hand_over, to_hand_over};
@@ -148,6 +148,7 @@ fn look_at_disk(
     let found = Found::of(home, node, membership, &places, chains);
     // The commands that a refusal names have to see the same witness.
     let found = found.inspect_err(|_| places.note_first(home))?;
+    membership.map_or(Ok(()), |it| disown_forgotten_boot_records(&places, it))?;
     Ok((places, found))
 }
 

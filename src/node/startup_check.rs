@@ -9,7 +9,7 @@ use rand_core::TryRng as _;
 use tracing::{info, warn};
 
 use super::error::{KeepError, NodeError};
-use super::lone_disk::{LoneBootRecords, open_lone};
+use super::lone_disk::{LoneBootRecords, is_same_file, open_lone};
 use super::watermark_files::Files;
 use crate::config::NodeSettings;
 use crate::home::{
@@ -169,6 +169,21 @@ impl Found {
         let files = self.unconfigured_chains.iter().filter(has_key);
         files.map(|file| (file.chain.clone(), file.key)).collect()
     }
+}
+
+/// Invalidates this member's boot records in places that its state does not name, as after `state rejoin`. They miss everything from
+/// now on, and would prove an image from the start that wrote them (I8).
+pub(super) fn disown_forgotten_boot_records(
+    places: &BootRecordPlaces,
+    membership: &Membership,
+) -> Result<(), NodeError> {
+    let owner = membership.name().0;
+    for dir in places.all_of_this_user() {
+        if BootRecord::is_in(&dir, &owner) && !places.all().any(|known| is_same_file(known, &dir)) {
+            open(&dir, &owner)?.iter().try_for_each(BootRecord::disown).map_err(KeepError::from)?;
+        }
+    }
+    Ok(())
 }
 
 /// Who can have signed, as this member's disk knows.

@@ -242,8 +242,7 @@ impl RecoveryAnswers {
 
     /// Records that no answer knows a chain whose file cannot be read; `true` if that is new.
     pub(super) fn pass_over_ignorant(&mut self, chain: &ChainId) -> bool {
-        let all: Vec<MemberId> = self.counted().collect();
-        for member in all {
+        for member in self.counted().collect::<Vec<_>>() {
             self.pass_over(member, PassedOver::Ignorant { chain: chain.clone() });
         }
         self.unknown.replace(chain.clone()).as_ref() != Some(chain)
@@ -331,7 +330,6 @@ impl RecoveryAnswers {
     }
 
     fn counted_by_member(&self) -> impl Iterator<Item = (&MemberId, &Given)> {
-        let counted = |member: &MemberId| !self.passed_over.contains_key(member);
-        self.given.iter().filter(move |(member, _)| counted(member))
+        self.given.iter().filter(|(member, _)| !self.passed_over.contains_key(member))
     }
 }

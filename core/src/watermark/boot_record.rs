@@ -95,6 +95,11 @@ impl BootRecord {
         self.file.lock(&place::lock_name(name), sharing)
     }
 
+    /// Whether this owner has a boot record in a directory. Unlike [`Self::open`], this makes none.
+    pub fn is_in(dir: &Path, owner: &[u8; 32]) -> bool {
+        dir.join(place::file_name(owner)).exists()
+    }
+
     /// The path of the file.
     pub fn path(&self) -> &Path {
         &self.path

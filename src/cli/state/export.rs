@@ -134,9 +134,9 @@ pub(in crate::cli) fn is_current(
     };
     Err(Failure::refused(format!(
         "chain {chain}: {why}, and the next signer would sign them again. Start this cosigner with the others until `cosigner \
-         status` shows it as ready, stop it, and export again. If the others are gone, do without this file: give the next signer \
-         --state-height with a height that the chain has not reached. Only if this disk was never restored, copied or put back: \
-         --disk-is-never-restored"
+         status` shows it as ready. Then stop ALL of them, and export from each again: files from before that start do not count. If \
+         the others are gone, do without this file: give the next signer --state-height with a height that the chain has not reached. \
+         Only if this disk was never restored, copied or put back: --disk-is-never-restored"
     )))
 }
 

@@ -125,7 +125,7 @@ pub struct Given {
     pub incarnations: ::prost::alloc::vec::Vec<SignedIncarnation>,
     /// Bit n is set if member n can have signed, as far as the sender knows. Bit 0 is set if members get shares or lose them
     /// now. 0 from a release whose lists never change: it agrees with nobody.
-    /// Bit 16 + n is set if member n has a share of the generation in force.
+    /// Bit 16 + n is set if member n has a share of the generation in force; from a sender that knows of none, if it is a member.
     #[prost(uint32, tag = "4")]
     pub signers: u32,
 }

@@ -84,6 +84,14 @@ fn a_signer_that_is_right_passes_and_is_asked_for_no_high_height() {
 }
 
 #[test]
+fn an_empty_reply_to_raw_bytes_means_not_now_until_it_is_all_that_comes() {
+    for (fault, seen) in [("", "signed, and verified"), ("knows no raw bytes", "none are signed")] {
+        let (judged, _) = judged(fault, 2, true);
+        assert_eq!((judged.code, judged.rules["raw-bytes"].1.as_str()), (0, seen));
+    }
+}
+
+#[test]
 fn what_cannot_be_asked_has_an_exit_code_of_its_own() {
     let (judged, _) = judged("", 1, false);
     assert_eq!(

@@ -280,14 +280,8 @@ pub(super) fn other_chain(session: &mut Session<'_>) -> Checked {
 /// Whether the signature of these raw bytes verifies; `None` if there is none.
 fn raw(session: &mut Session<'_>, bytes: &[u8]) -> Checked<Option<bool>> {
     let (key, _) = session.key()?;
-    let request = proto::SignBytesRequest { value: bytes.to_vec(), ..Default::default() };
-    Ok(match session.exchange(Sum::SignBytesRequest(request))? {
-        Ok(Some(Sum::SignBytesResponse(reply))) if !reply.signature.is_empty() => {
-            let signature = Signature::new(key.algorithm(), reply.signature);
-            Some(Verifier::new(&key).is_ok_and(|key| key.accepts(bytes, &signature)))
-        }
-        _ => None,
-    })
+    let signature = session.ask_raw(bytes)?.map(|it| Signature::new(key.algorithm(), it));
+    Ok(signature.map(|it| Verifier::new(&key).is_ok_and(|key| key.accepts(bytes, &it))))
 }
 
 pub(super) fn raw_bytes(session: &mut Session<'_>) -> Checked {

@@ -22,6 +22,8 @@ const DIALLING: Duration = Duration::from_secs(30);
 const DIALLING_TWICE: Duration = Duration::from_secs(3);
 /// For a signer that says "not now" with an empty reply.
 const NOT_NOW: Duration = Duration::from_secs(20);
+/// For raw bytes, as long as CometBFT asks: a signer that does not know that request replies to it in the same way.
+const NOT_NOW_FOR_RAW: Duration = Duration::from_secs(5);
 /// How often a request is sent that only ends its connection.
 const MOST_LOSSES: u32 = 3;
 
@@ -48,6 +50,8 @@ pub(super) struct Session<'p> {
     key: Option<(PublicKey, &'static str)>,
     height: i64,
     pub(super) has_restarted: bool,
+    /// How long an empty reply to raw bytes is taken for "not now".
+    raw_patience: Duration,
 }
 
 impl<'p> Session<'p> {
@@ -67,7 +71,16 @@ impl<'p> Session<'p> {
                 plan.chain
             ));
         }
-        Ok(Self { plan, wire: None, nodes, runtime, key: None, height: 0, has_restarted: false })
+        Ok(Self {
+            plan,
+            wire: None,
+            nodes,
+            runtime,
+            key: None,
+            height: 0,
+            has_restarted: false,
+            raw_patience: NOT_NOW_FOR_RAW,
+        })
     }
 
     /// A height at which nothing has been asked.
@@ -171,6 +184,21 @@ impl<'p> Session<'p> {
         }
     }
 
+    /// Asks for a signature of raw bytes. `None` if there is none.
+    pub(super) fn ask_raw(&mut self, bytes: &[u8]) -> Checked<Option<Vec<u8>>> {
+        let request = proto::SignBytesRequest { value: bytes.to_vec(), ..Default::default() };
+        let (request, mut wire) = (Sum::SignBytesRequest(request), self.connected()?);
+        let reply = self.runtime.block_on(first_reply(&mut wire, &request, self.raw_patience));
+        self.wire = reply.is_ok().then_some(wire);
+        if matches!(reply, Ok(None)) {
+            self.raw_patience = Duration::ZERO;
+        }
+        Ok(match reply {
+            Ok(Some(Sum::SignBytesResponse(it))) if !it.signature.is_empty() => Some(it.signature),
+            _ => None,
+        })
+    }
+
     /// Another connection beside the present one, at the second address if there is one.
     pub(super) fn second_connection(&mut self) -> Checked<Wire> {
         self.connect()?;
@@ -207,14 +235,21 @@ impl<'p> Session<'p> {
 }
 
 async fn ask_on(wire: &mut Wire, request: &Sum) -> Result<Outcome, Fault> {
-    let end = Instant::now() + NOT_NOW;
+    let reply = first_reply(wire, request, NOT_NOW).await?;
+    Ok(content::outcome(reply).unwrap_or_else(|fault| Outcome::Unanswered(fault.to_string())))
+}
+
+/// Asks again while the reply is empty, for at most this long.
+async fn first_reply(
+    wire: &mut Wire,
+    request: &Sum,
+    patience: Duration,
+) -> Result<Option<Sum>, Fault> {
+    let end = Instant::now() + patience;
     loop {
         match wire.exchange(request.clone()).await? {
             None if Instant::now() < end => sleep(RETRY).await,
-            reply => {
-                return Ok(content::outcome(reply)
-                    .unwrap_or_else(|fault| Outcome::Unanswered(fault.to_string())));
-            }
+            reply => return Ok(reply),
         }
     }
 }

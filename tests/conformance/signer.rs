@@ -40,6 +40,7 @@ struct State {
     /// For each address; all but one fault use only the first.
     last: [Option<Fields>; 2],
     extension: Vec<u8>,
+    raw_bytes: Vec<u8>,
     has_restarted: bool,
     is_stuck: bool,
     connections: usize,
@@ -102,7 +103,11 @@ fn serve(state: &Weak<Mutex<State>>, mut stream: UnixStream, index: usize) -> io
         stream.read_exact(&mut body)?;
         let request = proto::Message::decode(body.as_slice())?.sum.ok_or_else(ended)?;
         let index = if state.fault == "two-connections" { index } else { 0 };
-        let reply = proto::Message { sum: Some(state.answer(request, index).ok_or_else(ended)?) };
+        let sum = match state.is_busy(&request) {
+            true => None,
+            false => Some(state.answer(request, index).ok_or_else(ended)?),
+        };
+        let reply = proto::Message { sum };
         drop(state);
         stream.write_all(&reply.encode_length_delimited_to_vec())?;
     }
@@ -136,6 +141,13 @@ fn checked(
 }
 
 impl State {
+    /// Raw bytes are answered only when they come again; by a signer that does not know them, never.
+    fn is_busy(&mut self, request: &Sum) -> bool {
+        let Sum::SignBytesRequest(request) = request else { return false };
+        std::mem::replace(&mut self.raw_bytes, request.value.clone()) != request.value
+            || self.fault == "knows no raw bytes"
+    }
+
     /// `None` ends the connection.
     fn answer(&mut self, request: Sum, index: usize) -> Option<Sum> {
         let fault = self.fault;

@@ -83,6 +83,15 @@ pub fn wait_proven(cluster: &Cluster, id: usize) {
 }
 
 #[test]
+fn a_restart_beside_a_key_that_waits_needs_no_member_that_is_away() {
+    let mut it = Move::prepared(Shape::new(2, 3));
+    it.cluster.kill(3);
+    it.cluster.restart(1);
+    wait_proven(&it.cluster, 1);
+    it.assert_waits();
+}
+
+#[test]
 fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     let mut it = Move::prepared(Shape::new(2, 3));
     let finding = found(&it.cluster, 3, "ceiling_reached");

@@ -126,8 +126,6 @@ pub struct DiskAtStart<'a> {
     pub is_lost: bool,
     /// Some watermark file cannot be read, perhaps of a chain that is not served.
     pub has_damaged: bool,
-    /// A served chain was handed over to another signer, or left out.
-    pub is_handed_over: bool,
     /// The tag is that of `state trust-disk`.
     pub is_vouched_for: bool,
     /// The boot in which the disk was last proven, if `disk_is_never_restored` is set and can be kept to.
@@ -138,10 +136,9 @@ impl DiskAtStart<'_> {
     /// Whether the member may sign at once, or whom it must ask.
     pub fn start(&self, holders: &Holders) -> Start {
         let is_proven = self.is_proven();
-        // Only the others know whether the cluster signs on for a chain that was handed over.
         // After the operator's word, another machine may still have a boot record that proves an image of this disk: the others have
         // to know that another incarnation has begun. Nobody waits for them.
-        if is_proven && !self.is_handed_over && !self.is_vouched_for {
+        if is_proven && !self.is_vouched_for {
             return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
         }
         Start::StateRecovery(MustAsk {

@@ -38,19 +38,6 @@ pub use error::LoadError;
 use key_lock::{LockedKey, Sharing};
 pub use service::{LoadedService, LoadedServiceKey};
 
-impl LoadedChain {
-    /// Whether another signer may have signed for it since.
-    pub fn is_handed_over(&self) -> bool {
-        match &self.watermark {
-            LoadedWatermark::Whole(file) => file.record().elsewhere().is_some(),
-            LoadedWatermark::Damaged { best, .. } => {
-                best.as_ref().is_some_and(|best| best.elsewhere().is_some())
-            }
-            LoadedWatermark::Absent => false,
-        }
-    }
-}
-
 /// A home, opened and checked as a whole.
 pub struct Loaded {
     pub home: Home,

@@ -97,7 +97,6 @@ impl Found {
         let (boot_record, earlier) = (open_in(&places.present)?, open_in(&places.earlier)?);
         share_keys(boot_record.as_ref(), chains, membership.cluster.members_hash().0)?;
         // Decide who vouches for the disk: the operator, the boot record, or only the peers.
-        let handed_over = chains.iter().find(|(_, chain)| chain.is_handed_over());
         let disk = DiskAtStart {
             boot: BootId::present().ok(),
             here: boot_record.as_ref().and_then(BootRecord::content),
@@ -106,7 +105,6 @@ impl Found {
             writes: files.sequences(incarnations.seq),
             is_lost: lost,
             has_damaged: files.has_damaged,
-            is_handed_over: handed_over.is_some(),
             is_vouched_for: incarnations.trusted.is_some(),
             // Within one boot the boot record decides, so there must be a place for one.
             never_restored_since: incarnations
@@ -119,9 +117,6 @@ impl Found {
             say_why_unproven(membership, &disk, boot_record.as_ref());
         }
         say_who_vouched(incarnations, disk.is_proven());
-        if let Some((chain, _)) = handed_over.filter(|_| disk.is_proven()) {
-            info!(%chain, "this chain was handed over to another signer: asking the other cosigners whether they sign for it");
-        }
         if is_never_restored
             && matches!(start, Start::StateRecovery(it) if !it.is_operator_trusted())
         {

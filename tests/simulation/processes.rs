@@ -68,13 +68,10 @@ impl World {
             let keys = &self.homes[self.seats[seat].home].keys;
             format!("of member {member} begins, {how}, at seat {seat}, serves {serves}, {keys:?}")
         });
-        // Whoever may not know what another signer has signed asks the others.
-        let watermark = self.homes[self.seats[seat].home].watermark();
-        let is_handed_over = watermark.is_some_and(|it| it.record.elsewhere().is_some());
-        // So does one whose file could be that of another member, for all that its boot record has seen.
+        // Whose file could be that of another member, for all that its boot record has seen, asks the others.
         let unseen = std::mem::take(&mut self.homes[self.seats[seat].home].unseen_writes);
         match self.oracle.expected(seat) {
-            Some(true) if !is_state_current && !is_handed_over && unseen < MANY_UNSEEN_WRITES => {
+            Some(true) if !is_state_current && unseen < MANY_UNSEEN_WRITES => {
                 let promise = format!("member {member} is restarted in one boot and asks nobody");
                 self.broke(promise, None);
             }

@@ -203,7 +203,6 @@ impl Beginning<'_> {
             tag: incarnations.tag,
             writes: self.home.sequences(incarnations.seq),
             is_lost: incarnations.lost || matches!(opened, Some(Opened::Damaged { .. })),
-            is_handed_over: matches!(opened, Some(Opened::Whole(file)) if file.record().elsewhere().is_some()),
             is_vouched_for: incarnations.trusted,
             ..DiskAtStart::default()
         };

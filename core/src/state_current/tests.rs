@@ -55,19 +55,11 @@ fn only_a_boot_record_that_fits_the_whole_disk_proves_it() {
     assert_eq!(start(|disk| disk.tag = None), "asks");
     assert_eq!(start(|disk| disk.boot = Some(BootId([9; 16]))), "asks");
     assert_eq!(start(|disk| disk.is_lost = true), "asks");
-    assert_eq!(start(|disk| disk.is_handed_over = true), "asks");
 }
 
 #[test]
 fn the_operators_word_counts_only_with_its_boot_record() {
     assert_eq!(start(|disk| disk.is_vouched_for = true), "tells the others");
-    let waits_too =
-        |disk: &mut DiskAtStart<'_>| (disk.is_vouched_for, disk.is_handed_over) = (true, true);
-    assert_eq!(
-        start(waits_too),
-        "tells the others",
-        "a chain that waits keeps no other from signing"
-    );
     assert_eq!(start(|disk| (disk.is_vouched_for, disk.here) = (true, None)), "asks");
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::sync::atomic::AtomicBool;
 use std::thread;
@@ -186,6 +186,54 @@ fn says_who_is_missing_and_changes_nothing() {
     assert!(refused.contains("no node listens"), "{refused}");
 }
 
+/// What is left of a member that `member replace` has made anew.
+struct Replaced {
+    /// Its former home.
+    lost: PathBuf,
+    /// The certificate of the new machine.
+    pin: String,
+    /// The end of its former settings, after the first `[[validator]]`.
+    validators: String,
+}
+
+fn replace(cluster: &mut Cluster, id: usize) -> Replaced {
+    cluster.kill(id);
+    cluster.reboot(id);
+    let (home, lost) = (cluster.home(id).to_owned(), cluster.directory().join("lost"));
+    fs::rename(&home, &lost).unwrap();
+    // The new machine has the list of another cosigner, and nothing else.
+    fs::create_dir(&home).unwrap();
+    fs::set_permissions(&home, Permissions::from_mode(0o700)).unwrap();
+    fs::copy(cluster.home(1).join("cluster.toml"), home.join("cluster.toml")).unwrap();
+    let said = told(&home, &["member", "replace", &id.to_string()], "replace");
+    let pin = said.split_whitespace().find(|word| word.starts_with("sha256:")).unwrap();
+    let settings = fs::read_to_string(lost.join("cosigner.toml")).unwrap();
+    let (_, settings) = settings.split_once("[log]").unwrap();
+    let (node, validators) = settings.split_once("[[validator]]").unwrap();
+    fs::write(home.join("cosigner.toml"), format!("[log]{node}")).unwrap();
+    Replaced { lost, pin: pin.to_owned(), validators: validators.to_owned() }
+}
+
+/// Otherwise member 3 and the old machine could prove an older disk of member 1, and sign with it.
+#[test]
+fn two_of_four_are_too_few_to_let_a_new_machine_in() {
+    let validator = Asker::listen();
+    let mut cluster = Cluster::new(Shape::new(3, 4).validator_of_all(&validator.address()));
+    cluster.start_all();
+    let Replaced { pin, .. } = replace(&mut cluster, 4);
+    let accept = |cluster: &Cluster, id| {
+        told(cluster.home(id), &["certificate", "accept", "4", &pin], "");
+    };
+    accept(&cluster, 1);
+    accept(&cluster, 2);
+    cluster.start(4);
+    cluster.wait_fenced_for(4, &[3]);
+    let said = cluster.fenced(4).unwrap();
+    assert!(said.contains("2 of 3 answers"), "{said}");
+    accept(&cluster, 3);
+    wait::until(PATIENCE, || cluster.log(4), || cluster.fenced(4).is_none());
+}
+
 #[test]
 fn another_machine_takes_the_place_of_one_that_is_lost_with_its_keys() {
     let mut validator = Asker::listen();
@@ -199,24 +247,11 @@ fn another_machine_takes_the_place_of_one_that_is_lost_with_its_keys() {
         assert!(matches!(ending, Ending::Signed(_)), "height {height}: {ending:?}");
     };
     signs(1);
-    cluster.kill(3);
-    cluster.reboot(3);
-    let (home, lost) = (cluster.home(3).to_owned(), cluster.directory().join("lost"));
-    fs::rename(&home, &lost).unwrap();
+    let Replaced { lost, pin, validators } = replace(&mut cluster, 3);
+    let home = cluster.home(3).to_owned();
     signs(2);
-
-    // The new machine has the list of another cosigner, and nothing else.
-    fs::create_dir(&home).unwrap();
-    fs::set_permissions(&home, Permissions::from_mode(0o700)).unwrap();
-    fs::copy(cluster.home(1).join("cluster.toml"), home.join("cluster.toml")).unwrap();
-    let said = told(&home, &["member", "replace", "3"], "replace");
-    let pin = said.split_whitespace().find(|word| word.starts_with("sha256:")).unwrap();
-    let settings = fs::read_to_string(lost.join("cosigner.toml")).unwrap();
-    let (_, settings) = settings.split_once("[log]").unwrap();
-    let (node, validators) = settings.split_once("[[validator]]").unwrap();
-    fs::write(home.join("cosigner.toml"), format!("[log]{node}")).unwrap();
     for other in [1, 2] {
-        told(cluster.home(other), &["certificate", "accept", "3", pin], "");
+        told(cluster.home(other), &["certificate", "accept", "3", &pin], "");
     }
     cluster.start(3);
     // As the lost one has said before.
@@ -226,7 +261,7 @@ fn another_machine_takes_the_place_of_one_that_is_lost_with_its_keys() {
     assert!(said.contains("2-of-3, generation 2"), "{said}");
     signs(3);
     let path = home.join("cosigner.toml");
-    let served = fs::read_to_string(&path).unwrap() + "\n[[validator]]" + validators;
+    let served = fs::read_to_string(&path).unwrap() + "\n[[validator]]" + &validators;
     fs::write(&path, served).unwrap();
     cluster.restart(3);
     cluster.wait_all_ready();

@@ -98,12 +98,15 @@ pub struct Holders {
 }
 
 impl Holders {
-    /// So many that one of them is in every signing set. While members get shares or lose them, all that have one.
-    fn answers_needed(&self) -> usize {
+    /// So many that one of them is in every signing set. While members get shares or lose them, all that have one. More than half must
+    /// know a machine that replaces one: otherwise the old one and those that do not could prove the next disk that goes back.
+    fn answers_needed(&self, is_replacement: bool) -> usize {
         let signers: BTreeSet<&MemberId> = self.present.union(&self.others).collect();
+        let all = signers.iter().filter(|member| ***member != self.me).count();
         match !self.is_unsettled && signers.len() == self.present.len() {
+            true if is_replacement => all.min(signers.len() / 2 + 1),
             true => Threshold::in_every_set(signers.len()),
-            false => signers.iter().filter(|member| ***member != self.me).count(),
+            false => all,
         }
     }
 }
@@ -124,6 +127,8 @@ pub struct DiskAtStart<'a> {
     pub writes: BTreeMap<String, u64>,
     /// The state was made anew, or the watermark of a served chain cannot be read.
     pub is_lost: bool,
+    /// This machine takes the place of another one, and its state has not been proven yet.
+    pub is_replacement: bool,
     /// Some watermark file cannot be read, perhaps of a chain that is not served.
     pub has_damaged: bool,
     /// The tag is that of `state trust-disk`.
@@ -142,7 +147,7 @@ impl DiskAtStart<'_> {
             return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
         }
         Start::StateRecovery(MustAsk {
-            needed: holders.answers_needed(),
+            needed: holders.answers_needed(self.is_replacement),
             // It could not tell others of a damaged file, whether it serves that chain or not.
             is_lost: self.is_lost || self.has_damaged,
             is_operator_trusted: (is_proven && self.is_vouched_for) || self.is_first_of_boot(),

@@ -104,6 +104,7 @@ impl Found {
             tag: incarnations.tag,
             writes: files.sequences(incarnations.seq),
             is_lost: lost,
+            is_replacement: incarnations.lost && membership.identity.pin() != membership.name(),
             has_damaged: files.has_damaged,
             is_vouched_for: incarnations.trusted.is_some(),
             // Within one boot the boot record decides, so there must be a place for one.

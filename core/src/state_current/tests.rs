@@ -76,6 +76,16 @@ fn while_holders_change_all_of_them_must_answer() {
 }
 
 #[test]
+fn more_than_half_must_know_a_machine_that_replaces_one() {
+    let disk = DiskAtStart { is_lost: true, is_replacement: true, ..DiskAtStart::default() };
+    let needed = |n| match disk.start(&Holders { present: members(1..=n), ..three() }) {
+        Start::StateRecovery(must_ask) => must_ask.needed,
+        Start::StateCurrent(_) => panic!("nothing proves this disk"),
+    };
+    assert_eq!([2, 3, 4, 5, 6].map(needed), [1, 2, 3, 3, 4]);
+}
+
+#[test]
 fn the_receipt_of_a_node_alone_counts_for_no_key_of_a_cluster() {
     let key = |n: u16| {
         let public = ed25519_dalek::SigningKey::from_bytes(&[1; 32]).verifying_key();

@@ -274,6 +274,8 @@ fn another_machine_takes_the_place_of_one_that_is_lost_with_its_keys() {
     cluster.wait_all_ready();
     // Its certificate is neither that of the list nor that in keys/ then.
     renew(&mut cluster, 3);
+    let shown = told(cluster.home(1), &["certificate", "show", "--former"], "");
+    assert!(shown.contains(&format!("former, refused now: {pin}")), "{shown}");
     cluster.terminate(3);
     let back = cluster.start_command(3, &lost);
     cluster.start_by(3, back);

@@ -36,7 +36,11 @@ pub(super) enum CertificateCommand {
 /// Works while the node runs.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  cosigner certificate show --home /var/lib/cosigner")]
-pub(super) struct ShowArgs {}
+pub(super) struct ShowArgs {
+    /// Also show those that each member had before
+    #[arg(long)]
+    former: bool,
+}
 
 /// Make the next certificate of this member
 ///
@@ -99,7 +103,7 @@ pub(super) fn run(home: &Home, command: &CertificateCommand) -> Result<(), Failu
         home.check_writer().map_err(Failure::refused)?;
     }
     let said = match command {
-        CertificateCommand::Show(_) => show(home, &known)?,
+        CertificateCommand::Show(args) => show(home, &known, args)?,
         CertificateCommand::Renew(_) => renew(home, &known)?,
         CertificateCommand::Accept(args) => {
             let (member, certificate) = (args.member, args.certificate);
@@ -130,7 +134,7 @@ fn next(home: &Home) -> Result<Option<Identity>, Failure> {
     read_certificate_key(&home.next_certificate_key()).map_err(Failure::refused)
 }
 
-fn show(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
+fn show(home: &Home, known: &KnownMembers, args: &ShowArgs) -> Result<String, Failure> {
     let own_next = next(home)?.map(|it| it.pin());
     let mut text = String::new();
     for (member, certificates) in known.certificates.iter() {
@@ -142,6 +146,9 @@ fn show(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
         let _ = writeln!(text, "member {member}{here}  {}", certificates.present);
         if let Some(next) = next {
             let _ = writeln!(text, "  next, not used yet: {next}");
+        }
+        for former in certificates.former.iter().filter(|_| args.former) {
+            let _ = writeln!(text, "  former, refused now: {former}");
         }
     }
     Ok(text)

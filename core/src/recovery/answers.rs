@@ -78,7 +78,7 @@ pub enum PassedOver {
     /// Another machine has taken the place of the one that has answered, and this disk does not know it.
     #[error(
         "its machine was replaced, as the others know, and must not run any more: the new one has the certificate {certificate}. Compare \
-         that with `cosigner certificate show` on another member, and run `cosigner certificate accept` here. Put its address into \
+         that with `cosigner certificate show --former` on another member, and run `cosigner certificate accept` here. Put its address into \
          cluster.toml, if it has another"
     )]
     Replaced {

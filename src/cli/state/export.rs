@@ -29,8 +29,9 @@ use crate::watermark::{Elsewhere, Mark, Record, Stored, WatermarkFile, peek, to_
 /// what was signed since. To go on after all, import the exported file.
 ///
 /// A disk that was restored or copied has forgotten signatures. So this refuses if nothing proves that the disk of this
-/// cosigner is current, as after a reboot: start it once, so that it asks the others, and stop it again. If they are gone,
-/// do without the file: give the next signer a height that the chain has not reached (`--state-height`).
+/// cosigner is current, as after a reboot: start it once, so that it asks the others. Then stop all, and export from each
+/// again: files from before that start do not count. If the others are gone, do without the file: give the next signer a
+/// height that the chain has not reached (`--state-height`).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -242,7 +242,10 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     }
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
-    let (code, said) = run(cluster.home(1), &["begin", "--state-height", "3"], "");
+    // One of them may have had no part in the last signature.
+    let has_signed = |id: &usize| told(cluster.home(*id), &["state", "show"], "").contains("5/0/3");
+    let signer = cluster.ids().into_iter().find(has_signed).unwrap();
+    let (code, said) = run(cluster.home(signer), &["begin", "--state-height", "3"], "");
     assert!(code == 2 && said.contains("knows of a later signature"), "{said}");
     told(cluster.home(1), &["begin", "--state-height", "40"], "");
     told(cluster.home(2), &["approve"], "y");

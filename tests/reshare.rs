@@ -227,9 +227,8 @@ fn two_of_four_are_too_few_to_let_a_new_machine_in() {
     accept(&cluster, 1);
     accept(&cluster, 2);
     cluster.start(4);
-    cluster.wait_fenced_for(4, &[3]);
-    let said = cluster.fenced(4).unwrap();
-    assert!(said.contains("2 of 3 answers"), "{said}");
+    let waits = || cluster.fenced(4).is_some_and(|it| it.contains("2 of 3 answers"));
+    wait::until(PATIENCE, || cluster.log(4), waits);
     accept(&cluster, 3);
     wait::until(PATIENCE, || cluster.log(4), || cluster.fenced(4).is_none());
 }

@@ -63,26 +63,25 @@ fn the_operators_word_counts_only_with_its_boot_record() {
     assert_eq!(start(|disk| (disk.is_vouched_for, disk.here) = (true, None)), "asks");
 }
 
-#[test]
-fn while_holders_change_all_of_them_must_answer() {
-    let needed = |holders: Holders| match DiskAtStart::default().start(&holders) {
+fn needed(is_replacement: bool, holders: &Holders) -> usize {
+    match (DiskAtStart { is_replacement, ..DiskAtStart::default() }).start(holders) {
         Start::StateRecovery(must_ask) => must_ask.needed,
         Start::StateCurrent(_) => panic!("nothing proves this disk"),
-    };
+    }
+}
+
+#[test]
+fn while_holders_change_all_of_them_must_answer() {
     let five = || Holders { present: members(1..=5), others: members(1..=5), ..three() };
-    assert_eq!(needed(five()), 3);
-    assert_eq!(needed(Holders { is_unsettled: true, ..five() }), 4);
-    assert_eq!(needed(Holders { others: members([6]), ..five() }), 5);
+    assert_eq!(needed(false, &five()), 3);
+    assert_eq!(needed(false, &Holders { is_unsettled: true, ..five() }), 4);
+    assert_eq!(needed(false, &Holders { others: members([6]), ..five() }), 5);
 }
 
 #[test]
 fn more_than_half_must_know_a_machine_that_replaces_one() {
-    let disk = DiskAtStart { is_lost: true, is_replacement: true, ..DiskAtStart::default() };
-    let needed = |n| match disk.start(&Holders { present: members(1..=n), ..three() }) {
-        Start::StateRecovery(must_ask) => must_ask.needed,
-        Start::StateCurrent(_) => panic!("nothing proves this disk"),
-    };
-    assert_eq!([2, 3, 4, 5, 6].map(needed), [1, 2, 3, 3, 4]);
+    let of = |n| needed(true, &Holders { present: members(1..=n), ..three() });
+    assert_eq!([2, 3, 4, 5, 6].map(of), [1, 2, 3, 3, 4]);
 }
 
 #[test]

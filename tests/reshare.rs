@@ -256,6 +256,8 @@ fn another_machine_takes_the_place_of_one_that_is_lost_with_its_keys() {
     // As the lost one has said before.
     let is_current = || cluster.log(3).matches("this disk is current").count() == 2;
     wait::until(PATIENCE, || cluster.log(3), is_current);
+    let said = cluster.get(3, "/readyz").unwrap().body;
+    assert!(said.contains("run `cosigner reshare` on another cosigner"), "{said}");
     let said = reshare(&cluster, 1, &[]).unwrap();
     assert!(said.contains("2-of-3, generation 2"), "{said}");
     signs(3);

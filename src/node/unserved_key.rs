@@ -24,7 +24,9 @@ pub(super) fn unserved_key(
         Some(threshold) => (of_shares(me, listed, shares), threshold),
     };
     let (chain, key) = (chain.clone(), listed.public_key.id());
-    Some(UnservedKey { chain, key, signers, threshold, generation: listed.generation })
+    // The list also names a machine that has replaced a holder, and has nothing yet.
+    let has_share = listed.verifying_shares.contains_key(&me) && !shares.held.is_empty();
+    Some(UnservedKey { chain, key, signers, threshold, generation: listed.generation, has_share })
 }
 
 fn of_shares(me: MemberId, listed: &ClusterKey, shares: &KnownShares) -> KnownSigners {

@@ -417,7 +417,7 @@ impl<R: TryCryptoRng> Engine<R> {
 
             // What members report of themselves.
             Message::AskWatermark { chain, key } => {
-                let unserved = || self.recovery.why_unserved(&chain, cx.me);
+                let unserved = || self.recovery.why_unserved(&chain);
                 let unable = (!cx.keys.contains_key(&chain)).then(unserved);
                 let mut report = cx.report(chain, key);
                 report.unable = unable.or(report.unable);
@@ -829,7 +829,7 @@ impl<R: TryCryptoRng> Engine<R> {
             hindrance: cx.hindrance(),
             faults: cx.faults.counts(),
             chains: cx.keys.keys().map(chain).collect(),
-            unserved: self.recovery.unserved_shares(cx.me),
+            unserved: self.recovery.unserved_shares(),
         }
     }
 

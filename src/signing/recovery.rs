@@ -119,13 +119,13 @@ impl StateRecovery {
     }
 
     /// Chains that this process does not serve, though this member has a share.
-    pub(crate) fn unserved_shares(&self, me: MemberId) -> Vec<ChainId> {
-        self.unserved.shares_of(me).cloned().collect()
+    pub(crate) fn unserved_shares(&self) -> Vec<ChainId> {
+        self.unserved.shares().cloned().collect()
     }
 
     /// Why this process signs nothing for a chain that is not in its settings.
-    pub(crate) fn why_unserved(&self, chain: &ChainId, me: MemberId) -> String {
-        if self.unserved.shares_of(me).any(|unserved| unserved == chain) {
+    pub(crate) fn why_unserved(&self, chain: &ChainId) -> String {
+        if self.unserved.shares().any(|unserved| unserved == chain) {
             "it has a share and does not serve this chain yet: run `cosigner reload` there, and if that does not help, copy the [[chain]] \
              of another cosigner.toml to its own"
         } else if self.unserved.has_key(chain) {

@@ -134,8 +134,8 @@ impl KeyShares {
             false => KnownSigners::default(),
         };
         let (key, threshold) = (listed.public_key.id(), listed.threshold?);
-        let generation = listed.generation;
-        Some(UnservedKey { chain: chain().clone(), key, signers, threshold, generation })
+        let (generation, has_share) = (listed.generation, self.is_holder() && self.has_share());
+        Some(UnservedKey { chain: chain().clone(), key, signers, threshold, generation, has_share })
     }
 
     fn has(&self, generation: Generation) -> bool {

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::{KnownSigners, KnownWatermark};
-use crate::types::{ChainId, KeyId, MemberId, Threshold, UnixMillis};
+use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
 use crate::watermark::{Elsewhere, Record, Told, merge_records};
 
 /// A watermark file of a chain that this process does not serve.
@@ -29,6 +29,8 @@ pub struct UnservedKey {
     pub threshold: Threshold,
     /// The generation of its shares that is in force; 0 for a whole key.
     pub generation: u32,
+    /// Whether this member has one of them.
+    pub has_share: bool,
 }
 
 /// What this member holds of chains that it does not serve. It changes while the process runs: a member that has joined
@@ -61,10 +63,8 @@ impl UnservedChains {
     }
 
     /// The chains of whose keys this member has a share in force.
-    pub fn shares_of(&self, me: MemberId) -> impl Iterator<Item = &ChainId> {
-        let has_share =
-            move |key: &&UnservedKey| key.generation > 0 && key.signers.present.contains(&me);
-        self.keys.values().filter(has_share).map(|key| &key.chain)
+    pub fn shares(&self) -> impl Iterator<Item = &ChainId> {
+        self.keys.values().filter(|key| key.has_share).map(|key| &key.chain)
     }
 
     /// Whether the member list has a key for the chain.

@@ -434,6 +434,7 @@ fn what_is_held_of_a_chain_that_is_not_served_is_told_at_once() {
         signers,
         threshold: Threshold::new(3, 4).unwrap(),
         generation: 7,
+        has_share: true,
     };
     let record = Record::floor(Height::new(9).unwrap(), WALL).with_ceiling(Height::new(70).ok());
     let held = |signers| Input::Unserved(unserved(signers), Some(record.clone().with_lowest(2)));

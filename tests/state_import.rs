@@ -137,6 +137,19 @@ fn another_chain_and_another_key_are_refused() {
 }
 
 #[test]
+fn a_file_without_sign_bytes_is_refused_if_its_path_names_another_chain() {
+    let ceremony = split();
+    let refused = import(&ceremony, "tmkms", &[("other-1-consensus.json", tmkms(13_000, 2))]);
+    refused.refused(3, &["of chain other-1", &format!("copy it to {CHAIN}.json")]);
+    assert_eq!(height(&ceremony), 12_345);
+    import(&ceremony, "tmkms", &[(&format!("{CHAIN}.json"), tmkms(13_000, 2))]).done();
+    // Sign bytes count more than a name.
+    let signed = Precommit::new(CHAIN, 13_001, 1).cometbft();
+    import(&ceremony, "cometbft", &[("other-1_priv_validator_state.json", signed)]).done();
+    assert_eq!(height(&ceremony), 13_001);
+}
+
+#[test]
 fn what_is_no_state_file_is_refused_with_another_way() {
     let ceremony = split();
     let cases = [

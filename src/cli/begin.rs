@@ -61,7 +61,7 @@ pub(super) struct Args {
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = waiting_key(home, args.chain_id.as_ref())?;
-    let last = LastSigned::of(&chain, &args.mark(&chain, &key)?);
+    let last = LastSigned::of(&chain, &args.mark(home, &chain, &key)?);
     check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref())?;
     let stored = peek(&home.watermarks(), &chain, &key.id());
     let is_handed_over =
@@ -76,8 +76,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 impl Args {
-    fn mark(&self, chain: &ChainId, key: &PublicKey) -> Result<Mark, Failure> {
-        let read = |path: &PathBuf| read_state_file(path, self.from.into(), chain, key, OTHERWISE);
+    fn mark(&self, home: &Home, chain: &ChainId, key: &PublicKey) -> Result<Mark, Failure> {
+        let read =
+            |path: &PathBuf| read_state_file(home, path, self.from.into(), chain, key, OTHERWISE);
         let in_files: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
         let given = self.state_height.map(|height| Record::floor(height, now()).mark().cloned());

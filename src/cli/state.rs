@@ -6,6 +6,7 @@ mod import;
 mod raise;
 mod rejoin;
 mod reset;
+mod state_path;
 mod trust_disk;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -27,6 +28,7 @@ use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile};
 
 pub(super) use export::{hand_over, is_current, signed_elsewhere};
 pub(super) use import::{Program, read_state_file};
+pub(super) use state_path::check_chain;
 
 /// The watermark: the highest height, round and step that this cosigner has agreed to sign
 ///

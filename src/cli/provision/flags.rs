@@ -7,7 +7,7 @@ use clap::ArgGroup;
 
 use crate::cli::Failure;
 use crate::cli::address::{chain_id, prefix};
-use crate::cli::state::{height, now, verifies};
+use crate::cli::state::{check_chain, height, now, verifies};
 use crate::config::{Bech32Prefix, KeySource, NewChain};
 use crate::fs::read_text;
 use crate::types::{ChainId, ClusterKey, Height, PublicKey, UnixMillis};
@@ -76,6 +76,7 @@ impl ChainArgs {
         let mark = read(Dialect::CometBft)
             .or_else(|why| of_gno().map(Some).ok_or(why))
             .map_err(|why| Failure::usage(format!("--state-file {shown}: {why}")))?;
+        check_chain(path, mark.as_ref(), &self.chain_id, &[])?;
         // I2: beginning from nothing must be said, not found in a file.
         match mark {
             Some(mark) => Ok(Record::moved_in(mark, now)),

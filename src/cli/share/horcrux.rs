@@ -59,7 +59,7 @@ pub(super) struct Import<'a> {
 impl Import<'_> {
     pub(super) fn run(&self, home: &Home) -> Result<(), Failure> {
         let (member, public_key, share) = read(self.file)?;
-        let (chain, first) = (self.chain, self.first_record(&public_key)?);
+        let (chain, first) = (self.chain, self.first_record(home, &public_key)?);
         let shard = Shard::new(
             chain,
             member,
@@ -86,10 +86,11 @@ impl Import<'_> {
     }
 
     /// The highest that Horcrux may have signed. `None` if its files know of nothing.
-    fn first_record(&self, key: &PublicKey) -> Result<Option<Record>, Failure> {
+    fn first_record(&self, home: &Home, key: &PublicKey) -> Result<Option<Record>, Failure> {
         let otherwise = "--state-height H does without the files: give a height that the chain has not reached, some blocks above its latest one";
-        let read =
-            |path: &PathBuf| read_state_file(path, Dialect::Horcrux, self.chain, key, otherwise);
+        let read = |path: &PathBuf| {
+            read_state_file(home, path, Dialect::Horcrux, self.chain, key, otherwise)
+        };
         let marks: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
         Ok(self.given.clone().or_else(|| Some(Record::at_mark(highest(marks)?, now()))))

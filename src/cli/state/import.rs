@@ -7,15 +7,17 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::{
-    ASKS_NEXT, HANDED_OVER, check_meant, described, if_member, key_of, now, refused, verifies,
-    words, writing,
+    ASKS_NEXT, HANDED_OVER, check_chain, check_meant, described, if_member, key_of, now, refused,
+    verifies, words, writing,
 };
 use crate::cli::address::chain_id;
 use crate::cli::failure::{Exit, Failure};
 use crate::fs::read_text;
 use crate::home::{Home, TakenState, take_state};
 use crate::types::{ChainId, PublicKey};
-use crate::watermark::{Dialect, Fault, Mark, Record, WatermarkFile, highest, peek, read_state};
+use crate::watermark::{
+    Dialect, Fault, Mark, Record, WatermarkFile, highest, list, peek, read_state,
+};
 
 /// How to do without a file that is refused.
 const OTHERWISE: &str = "`cosigner state raise --height H` does without the file (`cosigner state init --height H` in a home without \
@@ -32,7 +34,8 @@ const LONGEST_FILE_BYTES: usize = 65_536;
 /// for the chain gets one. If files have different sign bytes for the same height, round and step,
 /// or none, nothing is signed at that step again.
 ///
-/// Sign bytes of another chain, and signatures of another key, are refused.
+/// Sign bytes of another chain, and signatures of another key, are refused. A file without them, as that of tmkms, is refused only if
+/// its path names another chain.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Files:
@@ -94,7 +97,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let mut text = String::new();
     let mut marks = Vec::new();
     for path in &args.files {
-        let mark = read_state_file(path, args.from.into(), chain, key, OTHERWISE)?;
+        let mark = read_state_file(home, path, args.from.into(), chain, key, OTHERWISE)?;
         // Writing to a String does not fail.
         let _ = writeln!(text, "{}: {}", path.display(), described(mark.as_ref()));
         marks.push(mark);
@@ -111,6 +114,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 /// The last signature in a state file, or on standard input for `-`. `otherwise` says how to do without the file.
 pub(in crate::cli) fn read_state_file(
+    home: &Home,
     path: &Path,
     dialect: Dialect,
     chain: &ChainId,
@@ -130,10 +134,14 @@ pub(in crate::cli) fn read_state_file(
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let verify = |message: &[u8], signature: &[u8]| verifies(key, message, signature);
-    read_state(dialect, &name, &json, chain, &verify).map_err(|why| {
+    let mark = read_state(dialect, &name, &json, chain, &verify).map_err(|why| {
         let exit = if why.is_foreign() { Exit::Refused } else { Exit::Usage };
         Failure::new(exit, format!("{shown}: {why}. {otherwise}"))
-    })
+    })?;
+    let watermarks = list(&home.watermarks()).into_iter().flatten().flatten();
+    let known: Vec<ChainId> = watermarks.map(|it| it.chain).collect();
+    check_chain(path, mark.as_ref(), chain, &known)?;
+    Ok(mark)
 }
 
 /// Raises or makes the watermark; says what was done.

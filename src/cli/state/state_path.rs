@@ -1,0 +1,86 @@
+//! State files without sign bytes, such as those of tmkms: only their path can tell their chain.
+
+use std::path::Path;
+
+use crate::cli::{Failure, note};
+use crate::types::ChainId;
+use crate::watermark::Mark;
+
+/// What follows the chain id in the names that other programs give their files.
+const ENDINGS: [&str; 3] =
+    ["-consensus.json", "_priv_validator_state.json", "_share_sign_state.json"];
+
+/// I2: refuses a file that proves nothing of its chain, if its path is of another one. `known` are the chains of the home.
+pub(in crate::cli) fn check_chain(
+    path: &Path,
+    mark: Option<&Mark>,
+    chain: &ChainId,
+    known: &[ChainId],
+) -> Result<(), Failure> {
+    let Some(mark) = mark.filter(|mark| mark.fields().is_none()) else { return Ok(()) };
+    let (shown, height) = (path.display(), mark.hrs().height);
+    if let Some(other) = other_chain(path, chain, known) {
+        return Err(Failure::refused(format!(
+            "{shown}: by its path this is the state of chain {other}, not of {chain}, and nothing in it says otherwise. If it is \
+             that of {chain}, copy it to {chain}.json and give that"
+        )));
+    }
+    note(format_args!(
+        "{shown}: nothing in this file proves its chain or key: check that {chain} was at height {height} when its signer stopped"
+    ));
+    Ok(())
+}
+
+/// The last part of the path that names a chain decides.
+fn other_chain<'p>(path: &'p Path, chain: &'p ChainId, known: &'p [ChainId]) -> Option<&'p str> {
+    let named_by = |part: &'p str| {
+        let ids = known.iter().chain([chain]).map(ChainId::as_str);
+        let is_word = |id: &&str| {
+            let is_end = |next: Option<char>| !next.is_some_and(char::is_alphanumeric);
+            part.split(id).zip(part.split(id).skip(1)).any(|(before, after)| {
+                is_end(before.chars().next_back()) && is_end(after.chars().next())
+            })
+        };
+        // A file keeps its name when its chain gets the next number.
+        let is_unrelated = |id: &&str| {
+            without_number(id).is_some_and(|it| Some(it) != without_number(chain.as_str()))
+        };
+        let by_ending = || ENDINGS.iter().find_map(|it| part.strip_suffix(it)).filter(is_unrelated);
+        ids.filter(is_word).max_by_key(|id| id.len()).or_else(by_ending)
+    };
+    let named = path.iter().rev().filter_map(|part| part.to_str()).find_map(named_by);
+    named.filter(|id| *id != chain.as_str())
+}
+
+/// `cosmoshub` of `cosmoshub-4`.
+fn without_number(id: &str) -> Option<&str> {
+    let (name, number) = id.rsplit_once('-')?;
+    number.parse::<u64>().ok().map(|_| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_path_names_another_chain_of_the_home_or_one_in_the_way_of_other_programs() {
+        let id = |text| ChainId::new(text).unwrap();
+        let (chain, known) = (id("kava-9"), [id("cosmoshub-4"), id("kava-9-test"), id("kava-8")]);
+        for (path, named) in [
+            ("state/cosmoshub-4-consensus.json", Some("cosmoshub-4")),
+            ("old.cosmoshub-4.json", Some("cosmoshub-4")),
+            ("/opt/cosmoshub-4/state.json", Some("cosmoshub-4")),
+            ("kava-9-test.json", Some("kava-9-test")),
+            ("kava-8-consensus.json", Some("kava-8")),
+            ("/opt/kava-9/juno-1_priv_validator_state.json", Some("juno-1")),
+            ("/opt/cosmoshub-4/kava-9.json", None),
+            ("kava-7-consensus.json", None),
+            ("cosmoshub-40.json", None),
+            ("kava-consensus.json", None),
+            ("priv_validator_state.json", None),
+            ("-", None),
+        ] {
+            assert_eq!(other_chain(Path::new(path), &chain, &known), named, "{path}");
+        }
+    }
+}

@@ -143,12 +143,9 @@ impl Threshold {
     /// every key, also of those that a disk has not heard of, or does not know any more.
     #[must_use]
     pub fn in_every_set(members: usize) -> usize {
-        let members = u16::try_from(members).unwrap_or(u16::MAX);
-        // Without members there is nobody to ask, and no number that would be enough.
-        if members == 0 {
-            return usize::MAX;
-        }
-        usize::from(Self::majority(members).map_or(members, Self::intersecting))
+        let majority = u16::try_from(members).ok().and_then(|n| Self::majority(n).ok());
+        // No number is enough without members, or with more than a cluster can have.
+        majority.map_or(usize::MAX, |it| it.intersecting().into())
     }
 }
 

@@ -71,6 +71,12 @@ impl BootRecordPlaces {
         self.earlier.iter().chain(&self.present).map(PathBuf::as_path)
     }
 
+    /// Whether this directory is one of both, also by another path, such as `/var/run` for `/run`.
+    pub fn contains(&self, dir: &Path) -> bool {
+        let id = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
+        self.all().any(|own| own == dir || id(own).is_some_and(|own| Some(own) == id(dir)))
+    }
+
     /// Notes where this start has its boot record. Not before the earlier one proves nothing any more.
     pub fn note(&self, home: &Home) {
         let noted = self.present.as_ref().map_or(Ok(()), |dir| note_boot_record(home, dir));

@@ -2,7 +2,6 @@
 //! further (I8).
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use tracing::warn;
@@ -195,7 +194,7 @@ fn writes_known(places: &BootRecordPlaces, home: &Home) -> BTreeMap<String, u64>
     let mut writes = noted_lost_writes(home);
     for dir in places.all_of_this_user() {
         // A member that keeps its boot record elsewhere is another signer, not an earlier start of this one.
-        let is_own_place = places.all().any(|own| is_same_file(own, &dir));
+        let is_own_place = places.contains(&dir);
         for seen in BootRecord::writes_in(&dir) {
             let is_of_a_member = seen.get(INCARNATIONS).is_some_and(|seq| *seq > 0);
             if is_of_a_member && !is_own_place {
@@ -219,20 +218,13 @@ fn check_no_other_home(
     places: &BootRecordPlaces,
     keys: &BTreeMap<ChainId, KeyId>,
 ) -> Result<(), NodeError> {
-    let is_own = |dir: &PathBuf| places.all().any(|own| is_same_file(own, dir));
-    for dir in places.all_of_this_user().iter().filter(|dir| !is_own(dir)) {
+    for dir in places.all_of_this_user().iter().filter(|dir| !places.contains(dir)) {
         for (chain, key) in keys {
             BootRecord::check_unlocked_in(dir, &file_name(chain, key))
                 .map_err(NodeError::Running)?;
         }
     }
     Ok(())
-}
-
-/// Also by another path, such as `/var/run` for `/run`.
-pub(super) fn is_same_file(one: &Path, other: &Path) -> bool {
-    let id = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
-    one == other || id(one).is_some_and(|one| Some(one) == id(other))
 }
 
 fn open(dir: &Path, keys: &BTreeMap<ChainId, KeyId>) -> Result<Option<BootRecord>, NodeError> {

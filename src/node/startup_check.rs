@@ -9,7 +9,7 @@ use rand_core::TryRng as _;
 use tracing::{info, warn};
 
 use super::error::{KeepError, NodeError};
-use super::lone_disk::{LoneBootRecords, is_same_file, open_lone};
+use super::lone_disk::{LoneBootRecords, open_lone};
 use super::watermark_files::Files;
 use crate::config::NodeSettings;
 use crate::home::{
@@ -175,7 +175,7 @@ pub(super) fn disown_forgotten_boot_records(
 ) -> Result<(), NodeError> {
     let owner = membership.name().0;
     for dir in places.all_of_this_user() {
-        if BootRecord::is_in(&dir, &owner) && !places.all().any(|known| is_same_file(known, &dir)) {
+        if BootRecord::is_in(&dir, &owner) && !places.contains(&dir) {
             open(&dir, &owner)?.iter().try_for_each(BootRecord::disown).map_err(KeepError::from)?;
         }
     }

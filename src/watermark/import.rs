@@ -156,9 +156,9 @@ fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, I
 }
 
 /// The file of a program that counts steps differently could be imported one step too low.
-const OF_ANOTHER: &str = "its round stands in quotes, as tmkms, gno.land and Horcrux write it. `cosigner state import --from \
-     tmkms` reads the first, `--from gno` the second, `--from horcrux` the third and Tendermint's before v0.34. If there is no home yet, make one with \
-     --state-height and one less than the height in the file, and say that import before its first start";
+const OF_ANOTHER: &str = "its round stands in quotes, as tmkms, gno.land and Horcrux write it. `cosigner begin` and `cosigner state \
+     import` read the first with `--from tmkms`, the second with `--from gno`, the third and Tendermint's before v0.34 with `--from \
+     horcrux`. A command without --from takes --state-later instead of this file; give the file to `cosigner begin` afterwards";
 
 /// A round in quotes, which identifies the files of some programs.
 #[derive(Deserialize)]

@@ -27,7 +27,7 @@ pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_last;
 pub use metrics::{Metric, Sample, descriptions};
 pub use request_stats::{Answered, RequestStats};
-pub use rpc::Comparison;
+pub use rpc::{Comparison, LaterVote};
 pub use server::serve;
 pub use source::Source;
 pub use status::ready::{NotReady, assess};

@@ -213,8 +213,13 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
     let begin = |height: &str, url: &str| {
         run(cluster.home(1), &["begin", "--state-height", height, "--rpc", url], "")
     };
-    // The old signer still runs, or has stopped long ago.
-    for (letters, vote) in [("ccccaaan".to_owned(), 8), (format!("cccc{}", "a".repeat(100)), 4)] {
+    // The old signer still runs, has stopped long ago, or was started again for a while.
+    let absent = "a".repeat(100);
+    for (letters, vote) in [
+        ("ccccaaan".to_owned(), 8),
+        (format!("cccc{absent}"), 4),
+        (format!("{absent}c{absent}"), 101),
+    ] {
         chain.lock().unwrap().letters = letters;
         let (code, said) = begin("3", &url);
         assert!(
@@ -222,6 +227,13 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
             "{said}"
         );
     }
+    chain.lock().unwrap().letters = absent.repeat(11);
+    let (code, said) = begin("3", &url);
+    assert!(code == 3 && said.contains("to 99 are too old to be searched"), "{said}");
+    chain.lock().unwrap().letters = format!("cccc{absent}");
+    let ahead = ["begin", "--state-file", "-", "--rpc", &url];
+    let (code, said) = run(cluster.home(1), &ahead, r#"{"height":"106","round":0,"step":3}"#);
+    assert!(code == 1 && said.contains("its node is at height 104"), "{said}");
     assert_eq!(begin("4", &format!("http://127.0.0.1:{}", ports::free())).0, 1, "nobody listens");
     assert!(waits(cluster.home(1)));
     let (code, said) = begin("4", &url);

@@ -12,7 +12,7 @@ use crate::config::Overrides;
 use crate::custody::{LastSigned, WayBack};
 use crate::home::{Home, consensus_keys};
 use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest, Withdrawal};
-use crate::ops::{Comparison, get_from};
+use crate::ops::{Comparison, LaterVote, get_from};
 use crate::types::{ChainId, Height, HostPort, Hrs, PublicKey, members_and_verb};
 use crate::watermark::{Elsewhere, Mark, Record, highest, peek};
 
@@ -26,8 +26,8 @@ const OTHERWISE: &str =
 /// the old signer for good, copy its state only then, and run this on one cosigner. Then run `cosigner approve` on others, until as
 /// many have approved as sign together; the rest follows by itself. It also takes back a chain that was handed over: approve that on all.
 ///
-/// If the blocks of the chain have a later vote of this validator, the state is refused. They are seen with --rpc, or with `rpc` in the
-/// [[chain]] of cosigner.toml.
+/// The state is refused if the blocks of the chain have a later vote of this validator, or if it is more than 1000 blocks old, or older
+/// than all that the node has kept. The blocks are seen with --rpc, or with `rpc` in the [[chain]] of cosigner.toml.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -120,15 +120,31 @@ fn check_blocks(
     };
     let get = |path: &str| get_from(rpc, path).map(|(_, body)| body);
     let blocks = Comparison::new(get, chain.to_string(), hex::encode(key.address()));
-    match blocks.precommit_after(last) {
-        Ok(None) => {
-            note(format_args!("the blocks at http://{rpc} have no later vote of this validator"))
+    note(format_args!("comparing with the blocks at http://{rpc}"));
+    // Only a floor is ahead of its chain. A vote follows the block before it.
+    let is_behind = |latest: i64| !is_floor(last) && latest.saturating_add(1) < last.height.get();
+    let searched = blocks.precommit_after(last).and_then(|searched| match searched {
+        LaterVote::NoneUpTo(latest) if is_behind(latest) => {
+            Err(format!("its node is at height {latest}, and the state at {}", last.height))
         }
-        Ok(Some(later)) => {
+        searched => Ok(searched),
+    });
+    match searched {
+        Ok(LaterVote::NoneUpTo(latest)) => {
+            note(format_args!("those up to height {latest} have no later vote of this validator"));
+        }
+        Ok(LaterVote::Found(later)) => {
             return Err(Failure::refused(format!(
                 "block {} has a vote of this validator, and the state ends at {last}: the state is not the last one, or the old signer \
                  still runs. Stop it for good, and copy its state again. Nothing was approved",
                 later.height
+            )));
+        }
+        Ok(LaterVote::NotSearched(height)) => {
+            return Err(Failure::refused(format!(
+                "the state ends at {last}, and the blocks from there to {height} are too old to be searched for a later vote: it may not \
+                 be the last state. Stop the old signer for good, and run `cosigner begin --state-height H`, with a height that the chain \
+                 has not reached. Nothing was approved"
             )));
         }
         Err(why) if named.is_some() => {

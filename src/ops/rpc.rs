@@ -16,14 +16,23 @@ const MOST_BEHIND: i64 = 10_000;
 const NODE_BEHIND: i64 = 20;
 /// Node and votes are both so far below what was compared only if the chain has begun anew.
 const BEGUN_ANEW: i64 = 100;
-/// So many blocks are searched for a vote, at each end.
-const LOOKED_AT: i64 = 20;
+/// Most blocks that are searched for a vote.
+const MOST_SEARCHED: i64 = 1000;
 /// CometBFT has at most 10 000 validators.
 const MOST_PAGES: usize = 100;
 /// Longest text of the node that is shown, in bytes.
 const MOST_TEXT: usize = 200;
 /// Parts of the errors for a height that a node does not have any more.
 const PRUNED: [&str; 2] = ["is not available", "could not find validator set"];
+
+/// What the blocks of a node say of the votes after a state.
+pub enum LaterVote {
+    Found(Hrs),
+    /// There is none up to this height, the node's newest.
+    NoneUpTo(i64),
+    /// The block at this height could have one: the node has pruned it, or too many have come since.
+    NotSearched(i64),
+}
 
 pub struct Comparison<G> {
     /// Gives the body at a path.
@@ -77,15 +86,17 @@ where
         }
     }
 
-    /// A precommit of the validator in a block that is later than `last`. It looks at the blocks after that, and at the newest.
+    /// Searches the blocks for a precommit of the validator that is later than `last`, the newest first.
     /// The error says why the node does not tell.
-    pub fn precommit_after(&self, last: Hrs) -> Result<Option<Hrs>, String> {
+    pub fn precommit_after(&self, last: Hrs) -> Result<LaterVote, String> {
         let (earliest, latest) = self.heights()?;
-        let first = last.height.get().max(earliest).max(1);
-        let newest = latest.saturating_sub(LOOKED_AT).max(first);
-        let oldest = first..first.saturating_add(LOOKED_AT).min(newest);
-        for height in (newest..=latest).rev().chain(oldest) {
-            let Some(answer) = self.result(&format!("/commit?height={height}"))? else { continue };
+        let oldest = earliest.max(latest.saturating_sub(MOST_SEARCHED));
+        // Nothing is later at the height of a floor.
+        let first = last.height.get().saturating_add((last.round == Round::MAX).into()).max(1);
+        for height in (first..=latest).rev() {
+            let path = format!("/commit?height={height}");
+            let answer = if height < oldest { None } else { self.result(&path)? };
+            let Some(answer) = answer else { return Ok(LaterVote::NotSearched(height)) };
             // An absent precommit has no address.
             let signatures = list(&answer, "/signed_header/commit/signatures")?;
             if !signatures.iter().any(|it| self.is_own(it, "/validator_address")) {
@@ -94,11 +105,11 @@ where
             let round = i32::try_from(number(&answer, "/signed_header/commit/round")?).ok();
             let at = Height::new(height).ok().zip(round.and_then(|round| Round::new(round).ok()));
             let at = at.map(|(height, round)| Hrs { height, round, step: Step::Precommit });
-            if at > Some(last) {
-                return Ok(at);
+            if let Some(later) = at.filter(|at| *at > last) {
+                return Ok(LaterVote::Found(later));
             }
         }
-        Ok(None)
+        Ok(LaterVote::NoneUpTo(latest))
     }
 
     /// The first and the last block that the node has.

@@ -124,6 +124,11 @@ fn members_make_a_key_together_and_it_signs() {
     let (code, said) = keygen(&cluster, "2");
     assert!(code == Some(1) && said.contains("has a key already"), "{said}");
 
+    // If all counted from 0, the file of one would fit the boot record of another.
+    let shown = told(cluster.home(1), &["state", "show", "--json"], "");
+    let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+    assert!(shown[0]["writes"].as_u64().unwrap() > 1 << 40, "{shown}");
+
     let key = list(&cluster).keys().values().next().unwrap().public_key.clone();
     validator.verify_with(key);
     cluster.add_validator(&validator.address());

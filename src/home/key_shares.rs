@@ -18,6 +18,7 @@ use crate::types::{
 };
 use crate::watermark::{
     Elsewhere, Fault, Record, Stored, Told, WatermarkFile, file_name, merge, merge_records, peek,
+    sequence_at,
 };
 
 /// The shares of a chain's key: that in force, its place in the member list, and all generations where there are several.
@@ -341,7 +342,11 @@ impl KeyShares<'_> {
         let told: Vec<Told> = told.collect();
         let merged = merge_records(own.as_ref(), &told, threshold, now);
         let record = merged.or_else(|| own.clone()).unwrap_or_else(|| Record::never_signed(now));
-        self.write_watermark(chain, &key, own.is_none(), &record.with_lowest(lowest))
+        let record = record.with_lowest(lowest);
+        match own {
+            Some(_) => self.write_watermark(chain, &key, &record),
+            None => self.create_watermark(chain, &key, &record, now),
+        }
     }
 
     /// This member knows all that was signed with shares that other members had.
@@ -360,7 +365,7 @@ impl KeyShares<'_> {
         self.check_return(cluster, listed)?;
         let (chain, key) = (&listed.chain, listed.public_key.id());
         let Some(Stored { record: own, .. }) = recorded(self.home, chain, &key)? else {
-            return self.write_watermark(chain, &key, true, first);
+            return self.create_watermark(chain, &key, first, now);
         };
         // Nobody has taken out a key that gets its first shares: this member has only heard of it before it had it. But a state from
         // before what it has heard is not the last one.
@@ -370,21 +375,24 @@ impl KeyShares<'_> {
         let record = merged
             .with_elsewhere(kept.or(first.elsewhere()))
             .with_lowest(lowest_of_first_share(cluster, listed));
-        if record == own { Ok(()) } else { self.write_watermark(chain, &key, false, &record) }
+        if record == own { Ok(()) } else { self.write_watermark(chain, &key, &record) }
     }
 
-    fn write_watermark(
+    /// It counts its writes from now, so that the file of another member does not fit this one's boot record (I8).
+    fn create_watermark(
         &self,
         chain: &ChainId,
         key: &KeyId,
-        is_new: bool,
         record: &Record,
+        now: UnixMillis,
     ) -> Result<(), String> {
-        let dir = self.home.watermarks();
-        if is_new {
-            return WatermarkFile::create(&dir, chain, key, record).map_err(text);
-        }
-        let (mut file, ..) = WatermarkFile::open(&dir, chain, key).map_err(text)?;
+        WatermarkFile::create_after(&self.home.watermarks(), chain, key, record, sequence_at(now))
+            .map_err(text)
+    }
+
+    fn write_watermark(&self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), String> {
+        let opened = WatermarkFile::open(&self.home.watermarks(), chain, key);
+        let (mut file, ..) = opened.map_err(text)?;
         file.write(record).map(drop).map_err(text)
     }
 

@@ -179,6 +179,26 @@ fn a_start_that_fails_early_notes_an_image_from_before_the_begin() {
     assert_eq!(cluster.wait_ended(1).code(), Some(3));
 }
 
+/// Its start cannot tell such a home from an image, and advises `state raise`. The old signer may still run.
+#[test]
+fn a_key_that_waits_is_not_begun_by_the_repair_of_an_older_disk() {
+    let mut it = Move::prepared(Shape::file(1));
+    let cluster = &mut it.cluster;
+    let image = disk::snapshot(cluster, 1, "state", "image");
+    cluster.restart(1);
+    wait_proven(cluster, 1);
+    cluster.terminate(1);
+    disk::put_back(cluster, 1, &image);
+    cluster.start(1);
+    assert_eq!(cluster.wait_ended(1).code(), Some(3));
+    let said = told(cluster.home(1), &["state", "raise", "--height", "20"], "");
+    assert!(said.contains("and stays so"), "{said}");
+    cluster.start(1);
+    wait_proven(cluster, 1);
+    told(cluster.home(1), &["begin", "--state-height", &LAST.to_string()], "");
+    it.assert_begun();
+}
+
 #[test]
 fn whole_keys_wait_too_alone_and_in_a_cluster() {
     for members in [1, 3] {

@@ -60,8 +60,8 @@ impl fmt::Display for LostWrites {
         }
         write!(
             f,
-            "\nA ceiling that was set since is forgotten, too: set it again. If another signer has taken over one of these chains \
-             since, take that chain out of cosigner.toml. Then start this cosigner"
+            "\nA ceiling that was set since is forgotten, too: set it again. If another signer has one of these chains now, \
+             because it has taken over or has not stopped yet, take that chain out of cosigner.toml. Then start this cosigner"
         )
     }
 }

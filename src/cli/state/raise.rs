@@ -45,9 +45,13 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
     let (chain, height) = (&chain, args.height);
     let before = look(home, chain, &key, height)?;
-    let went_back = may_have_gone_back(home, &taken, chain, &key)?;
+    let disk = judge_disk(home, &taken, chain, &key)?;
     // Whoever repairs a file, as a refusal has told him to, has not said that the other signer has stopped.
-    let stays = |it: &Elsewhere| before.is_damaged || (went_back && *it == Elsewhere::HandedOver);
+    let stays = |it: &Elsewhere| match disk {
+        Disk::WentBack => true,
+        Disk::Unseen => before.is_damaged || *it == Elsewhere::HandedOver,
+        Disk::Current => before.is_damaged,
+    };
     let floor = Record::floor(height, now()).with_elsewhere(before.elsewhere.filter(stays));
     let stays_handed_over = floor.elsewhere().is_some();
     let takes_back = before.elsewhere.is_some() && !stays_handed_over;
@@ -153,21 +157,30 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
     Ok(Before { words, is_damaged: true, elsewhere })
 }
 
-/// Whether a node alone has forgotten signatures of this chain, which raising mends, or nothing since a reboot can tell. Refuses beside
-/// a process that signs with one of its keys.
-fn may_have_gone_back(
+/// What is known of the disk of a node alone, for one chain. A member asks the others, and counts as current.
+enum Disk {
+    Current,
+    /// Nothing since a reboot can tell.
+    Unseen,
+    /// It has forgotten writes, which raising mends.
+    WentBack,
+}
+
+/// Refuses beside a process that signs with one of its keys.
+fn judge_disk(
     home: &Home,
     taken: &TakenState,
     chain: &ChainId,
     key: &KeyId,
-) -> Result<bool, Failure> {
+) -> Result<Disk, Failure> {
     if taken.state.is_some() {
-        return Ok(false);
+        return Ok(Disk::Current);
     }
     match check_lone_disk(&taken.keys, home) {
         Err(why @ NodeError::Running(_)) => Err(why.into()),
-        Err(NodeError::DiskWentBack(lost)) if lost.concerns(chain) => Ok(true),
-        _ => Ok(lone_writes(home, chain, key) == 0),
+        Err(NodeError::DiskWentBack(lost)) if lost.concerns(chain) => Ok(Disk::WentBack),
+        _ if lone_writes(home, chain, key) == 0 => Ok(Disk::Unseen),
+        _ => Ok(Disk::Current),
     }
 }
 

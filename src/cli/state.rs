@@ -68,7 +68,7 @@ pub(super) struct ShowArgs {
 /// A missing watermark is never replaced by an empty one: you have to say where the chain is. With
 /// --height H nothing at or below H is ever signed. Give a height that the chain has not reached, some blocks
 /// above its latest one: this key may have signed at the next height already. The cosigner signs again as
-/// soon as the chain is above H. An existing watermark is never replaced.
+/// soon as the chain is above H, so stop every other signer of the key for good first. An existing watermark is never replaced.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\

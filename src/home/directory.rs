@@ -18,7 +18,8 @@ use crate::types::Cluster;
 pub(super) const LOST_STATE: &str = ". This node signs nothing until that is resolved. state/ is never brought back from a backup: \
      an old one does not know what was signed since. In a cluster move what is left of state/ out of this home, run \
      `cosigner state rejoin`, and start: the other cosigners report what was signed. For a node that signs alone make a \
-     new home with `cosigner init`, and set --state-height to a height that the chain has not reached";
+     new home with `cosigner init`, and set --state-height to a height that the chain has not reached; while another \
+     signer has the key, give --state-later instead";
 
 /// What to do without the rest of a home.
 const NOT_WHOLE: &str = ". A home has cosigner.toml and state/, and in a cluster also cluster.toml and keys/; copy the whole \

@@ -82,7 +82,7 @@ fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
     let others = match fault {
         Fault::Missing => {
             ". If this disk was put back from a copy, raise the other chains of this home, too (`cosigner state raise`). If another \
-             signer has one of them now, take that out of cosigner.toml instead"
+             signer has this chain now, or one of those, take that out of cosigner.toml instead"
         }
         _ => ". If another signer has this chain now, take it out of cosigner.toml instead",
     };

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
+use crate::support::holders::run;
 use crate::support::{disk, wait};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -102,6 +103,33 @@ fn a_cluster_stops_at_its_ceiling_and_exports_its_last_signature_with_the_bytes(
             assert!(matches!(ending, Ending::Signed(_)), "{height}, {kind:?}: {ending:?}");
         }
     }
+}
+
+/// With `state trust-disk` afterwards, nobody would tell this member that it has signed above the file.
+#[test]
+fn a_lost_watermark_is_not_made_from_a_file_below_a_signature_on_the_same_disk() {
+    let mut asker = Asker::listen();
+    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
+    asker.verify_with(cluster.public_key());
+    cluster.start_all();
+    cluster.wait_all_linked();
+    cluster.wait_leader();
+    for height in 5..=7 {
+        let ending = asker.ask(&Ask::new(Kind::Precommit, height, [3; 32]), PATIENCE);
+        assert!(matches!(ending, Ending::Signed(_)), "{height}: {ending:?}");
+    }
+    wait_replicated(&cluster);
+    cluster.terminate(1);
+    for file in fs::read_dir(cluster.home(1).join("state/watermarks")).unwrap() {
+        fs::remove_file(file.unwrap().path()).unwrap();
+    }
+    let import = |height: i64| {
+        let file = format!(r#"{{"height":"{height}","round":0,"step":3}}"#);
+        run(cluster.home(1), &["state", "import", "--from", "cometbft", "-"], &file)
+    };
+    let (code, said) = import(4);
+    assert!(code == 3 && said.contains("this disk has a signature of the key at"), "{said}");
+    assert_eq!(import(7).0, 0);
 }
 
 fn reset(cluster: &Cluster, id: usize) {

@@ -208,10 +208,24 @@ fn replicated(taken: &TakenState, chain: &ChainId, key: &PublicKey) -> Vec<Settl
     let Some(state) = &taken.state else { return Vec::new() };
     settled_in(state, chain, &key.id()).unwrap_or_else(|error| {
         crate::cli::note(format_args!(
-            "cosigner: the replicated signatures cannot be read, so none is exported: {error}"
+            "cosigner: the replicated signatures cannot be read, so none is used: {error}"
         ));
         Vec::new()
     })
+}
+
+/// The last signature that verifies among those that Raft has left on this disk.
+pub(super) fn last_replicated(taken: &TakenState, chain: &ChainId, key: &PublicKey) -> Option<Hrs> {
+    verified(key, &replicated(taken, chain, key)).map(|(hrs, _)| hrs).max()
+}
+
+fn verified<'s>(
+    key: &PublicKey,
+    replicated: &'s [Settled],
+) -> impl Iterator<Item = (Hrs, &'s Settled)> + Clone {
+    let valid =
+        replicated.iter().filter(|it| verifies(key, &it.sign_bytes, it.signature.as_bytes()));
+    valid.filter_map(|it| Some((it.hrs().ok()?, it)))
 }
 
 /// The watermark, with its signature if that is known. A signature that verifies proves that the key
@@ -222,10 +236,7 @@ fn exported<'s>(
     record: &Record,
     replicated: &'s [Settled],
 ) -> (Option<Hrs>, Option<&'s Settled>) {
-    let verified = replicated
-        .iter()
-        .filter(|it| verifies(key, &it.sign_bytes, it.signature.as_bytes()))
-        .filter_map(|it| Some((it.hrs().ok()?, it)));
+    let verified = verified(key, replicated);
     let newest = verified.clone().max_by_key(|(hrs, _)| *hrs);
     if let Some((hrs, settled)) = newest.filter(|(hrs, _)| Some(*hrs) > record.hrs()) {
         return (Some(hrs), Some(settled));

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use zeroize::Zeroizing;
 
+use super::export::last_replicated;
 use super::{
     ASKS_NEXT, HANDED_OVER, check_chain, check_meant, described, if_member, key_of, now, refused,
     verifies, words, writing,
@@ -165,8 +166,17 @@ fn import(
                      `cosigner state init --never-signed`. If it has signed, they were reset: find the real ones"
                 )));
             };
+            if let Some(later) = last_replicated(taken, chain, key).filter(|it| mark.hrs() < *it) {
+                return Err(Failure::refused(format!(
+                    "chain {chain}: the files end at {}, and this disk has a signature of the key at {later}. Start this cosigner: the \
+                     others tell it what it has signed. If they are gone, run `cosigner state init --height H`, with a height that the \
+                     chain has not reached. Nothing was changed",
+                    mark.hrs()
+                )));
+            }
             let record = Record::moved_in(mark, now());
             writing(home, taken, || {
+                taken.before_making()?;
                 WatermarkFile::create(&dir, chain, &id, &record).map_err(refused)
             })?;
             return Ok(format!("began with {}{}", described(record.mark()), asks_next(taken)));

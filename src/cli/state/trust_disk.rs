@@ -63,8 +63,8 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
     confirm(
         format_args!(
             "The next start will sign without waiting for the other cosigners to say what this disk may have forgotten.\n\
-         If this disk was put back, copied or restored since this cosigner last signed, that can be a double sign:\n\
-         the validator is permanently tombstoned.\n\
+         If this disk was put back, copied or restored since this cosigner last signed, or a lost watermark was made\n\
+         anew below the chain, that can be a double sign: the validator is permanently tombstoned.\n\
          Type {WORD} to go on: "
         ),
         WORD,

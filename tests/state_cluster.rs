@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
-use crate::support::holders::run;
+use crate::changes::run;
 use crate::support::{disk, wait};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

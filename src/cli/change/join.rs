@@ -99,7 +99,8 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
     give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
     print(&format!(
         "This is member {} now. Start it, and it gets its shares: systemctl enable --now cosigner\n\
-         When `cosigner status` names no change any more, back up keys/, cluster.toml and certificates.toml of all members.\n",
+         When `cosigner status` names no change any more, back up keys/, cluster.toml and certificates.toml of all members.\n\
+         keys/ is in clear here, whatever the others have: `cosigner keys encrypt --help` says how to change that.\n",
         told.me
     ))
 }
@@ -215,7 +216,7 @@ fn common_validators(welcomes: &BTreeMap<MemberId, Welcome>, own: &HostPort) -> 
     for (chain, address) in others {
         let address = shown(&address);
         note(format_args!(
-            "Not taken over, because it is not the same for all members: the validator {address} of chain {chain}."
+            "Not taken over, because it is on a member's own machine, or not the same for all members: the validator {address} of chain {chain}."
         ));
     }
     common

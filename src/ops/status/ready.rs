@@ -227,6 +227,9 @@ impl Status {
         };
         let names: Vec<String> = missing.iter().map(one).collect();
         let remedy = self.refusals().unwrap_or_else(|| "start what is down".to_owned());
+        // While holders change, or answers disagree, all that are named must answer.
+        let needed =
+            if answered.len() < *needed { *needed } else { answered.len() + missing.len() };
         format!(
             "{} of {needed} answers, waiting for {}; {remedy}",
             answered.len(),

@@ -114,7 +114,9 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
         code == 3 && said.contains("member 1 has approved") && said.contains("after 21000000/0/3"),
         "{said}"
     );
-    told(it.cluster.home(3), &["begin", "--state-height", "7"], "");
+    let (code, said) = run(it.cluster.home(3), &["begin", "--state-height", "7"], "");
+    assert!(code == 2 && said.contains("member 1 has approved a later state"), "{said}");
+    told(it.cluster.home(3), &["begin", "--state-height", &LAST.to_string()], "");
     it.assert_waits();
     let withdraw = |cluster: &Cluster, id| run(cluster.home(id), &["approve", "--withdraw"], "");
     let (code, said) = withdraw(&it.cluster, 1);

@@ -5,9 +5,9 @@ use std::io::Write as _;
 use std::process::Stdio;
 use std::time::Duration;
 
+use crate::changes::run;
 use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
-use crate::changes::run;
 use crate::support::{disk, wait};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;

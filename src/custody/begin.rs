@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
-use crate::watermark::{Mark, Record, Stored, Told};
+use crate::watermark::{Mark, Record, Stored, Told, highest};
 
 /// What a member says of a chain to one that waits.
 #[derive(Debug, Serialize, Deserialize)]
@@ -57,6 +57,26 @@ struct Approved {
     is_used: bool,
 }
 
+/// Why a state cannot be the last one of the old signer.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum LaterState {
+    #[error(
+        "this member knows of a later signature, {0}. Give the state of the signer that was used last, or --state-height with a height \
+         that the chain has not reached"
+    )]
+    Signed(Hrs),
+    #[error(
+        "a later state, {0}, is approved here, and the highest counts: run `cosigner approve` on the others. Only if that one is \
+         wrong, run `cosigner approve --withdraw` first"
+    )]
+    ApprovedHere(Hrs),
+    #[error(
+        "member {0} has approved a later state, {1}, and the highest counts: run `cosigner approve` here. Only if that one is wrong, \
+         run `cosigner approve --withdraw` there first"
+    )]
+    ApprovedBy(MemberId, Hrs),
+}
+
 /// The last signature that a member knows of.
 fn last_known(own: Option<&Record>) -> Option<Hrs> {
     own.filter(|record| !record.awaits_begin())?.hrs()
@@ -90,8 +110,18 @@ impl BeginReplies {
 
     /// The highest state that another operator has approved, unless this member knows of a later signature.
     pub fn highest_approved(&self, own: Option<&Record>) -> Option<&LastSigned> {
-        let highest = self.0.values().filter_map(|it| it.approved.as_ref()).max_by_key(|it| it.hrs);
+        let highest = self.approved().map(|(_, last)| last).max_by_key(|it| it.hrs);
         highest.filter(|last| Some(last.hrs) >= last_known(own))
+    }
+
+    fn approved(&self) -> impl Iterator<Item = (MemberId, &LastSigned)> {
+        self.0.iter().filter_map(|(member, it)| Some((*member, it.approved.as_ref()?)))
+    }
+
+    /// The latest approval of a state after this one.
+    fn later_than(&self, last: &LastSigned) -> Option<(MemberId, Hrs)> {
+        let all = self.approved().map(|(member, it)| (member, it.hrs));
+        all.filter(|(_, hrs)| *hrs > last.hrs).max_by_key(|(_, hrs)| *hrs)
     }
 
     fn members(&self, says: impl Fn(&BeginReply) -> bool) -> Vec<MemberId> {
@@ -100,28 +130,46 @@ impl BeginReplies {
 }
 
 impl ApprovedStates {
-    /// The old signer of a chain that waits here has stopped for good after `last`.
+    /// The old signer of a chain that waits here has stopped for good after `last`. It may have had several machines, whose states
+    /// come one by one, here or to others: no lower one counts, and where two differ at one step, neither content does (I2).
+    /// Returns what is approved now.
     ///
     /// # Errors
-    /// The later signature that the `own` record knows of.
+    /// [`LaterState`]; nothing has changed then.
     pub fn approve(
         &mut self,
         chain: &ChainId,
         last: LastSigned,
         own: Option<&Record>,
-    ) -> Result<(), Hrs> {
+        replies: &BeginReplies,
+    ) -> Result<LastSigned, LaterState> {
         if let Some(later) = last_known(own).filter(|known| last.hrs < *known) {
-            return Err(later);
+            return Err(LaterState::Signed(later));
         }
-        self.0.insert(chain.clone(), Approved { last, is_used: false });
-        Ok(())
+        let before = self.unused(chain);
+        if let Some(later) = before.filter(|before| before.hrs > last.hrs) {
+            return Err(LaterState::ApprovedHere(later.hrs));
+        }
+        if let Some((member, later)) = replies.later_than(&last) {
+            return Err(LaterState::ApprovedBy(member, later));
+        }
+        let all = replies.approved().map(|(_, it)| it).chain(before).chain([&last]);
+        let merged = highest(all.map(|it| Some(it.mark(chain))));
+        let last = merged.map_or(last, |mark| LastSigned::of(chain, &mark));
+        self.0.insert(chain.clone(), Approved { last: last.clone(), is_used: false });
+        Ok(last)
     }
 
-    /// The mark at which this member begins, if it and the others are as many as are `needed` to sign.
+    /// The mark at which this member begins, if it and the others are as many as are `needed` to sign, and none has a later state.
     pub fn agreed(&self, chain: &ChainId, replies: &BeginReplies, needed: u16) -> Option<Mark> {
-        let own_word = self.0.get(chain).filter(|it| !it.is_used).map(|it| &it.last);
+        let own_word = self.unused(chain);
         let is_enough = |last: &&LastSigned| replies.in_favour(last).len() + 1 >= needed.into();
-        own_word.filter(is_enough).map(|last| last.mark(chain))
+        let agreed = own_word.filter(is_enough);
+        agreed.filter(|last| replies.later_than(last).is_none()).map(|last| last.mark(chain))
+    }
+
+    fn unused(&self, chain: &ChainId) -> Option<&LastSigned> {
+        self.0.get(chain).filter(|it| !it.is_used).map(|it| &it.last)
     }
 
     /// The chain does not wait here any more.
@@ -156,7 +204,8 @@ impl ApprovedStates {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::{Height, UnixMillis};
+    use crate::privval::{BlockId, Fields, Vote, VoteKind};
+    use crate::types::{Height, Round, Timestamp, UnixMillis};
     use crate::watermark::Elsewhere;
 
     const NOW: UnixMillis = UnixMillis(1);
@@ -176,12 +225,63 @@ mod tests {
         ChainId::new("chain-1").unwrap()
     }
 
+    fn up_to(height: i64) -> LastSigned {
+        LastSigned::of(&chain(), Record::floor(Height::new(height).unwrap(), NOW).mark().unwrap())
+    }
+
+    /// Members from 2 on wait, and have approved these.
+    fn replies<const N: usize>(approved: [LastSigned; N]) -> BeginReplies {
+        let reply = |(id, last)| {
+            let it = BeginReply {
+                approved: Some(last),
+                signs: None,
+                has_begun: false,
+                last_known: None,
+            };
+            (MemberId::new(id).unwrap(), it)
+        };
+        BeginReplies((2..).zip(approved).map(reply).collect())
+    }
+
+    #[test]
+    fn no_state_counts_beside_a_later_one() {
+        let (mut states, later) = (ApprovedStates::default(), up_to(7).hrs);
+        let mut approve = |height, others| states.approve(&chain(), up_to(height), None, &others);
+        let second = MemberId::new(2).unwrap();
+        assert_eq!(approve(3, replies([up_to(7)])), Err(LaterState::ApprovedBy(second, later)));
+        assert_eq!(approve(3, replies([])), Ok(up_to(3)));
+        assert_eq!(approve(7, replies([up_to(3)])), Ok(up_to(7)));
+        assert_eq!(approve(3, replies([up_to(3)])), Err(LaterState::ApprovedHere(later)));
+        assert!(states.agreed(&chain(), &replies([up_to(7), up_to(3)]), 2).is_some());
+        assert!(states.agreed(&chain(), &replies([up_to(7), up_to(8)]), 2).is_none());
+    }
+
+    #[test]
+    fn two_states_of_one_step_leave_no_content_to_sign_again() {
+        let vote = |block| {
+            let kind = VoteKind::Precommit;
+            let (height, round) = (Height::new(5).unwrap(), Round::new(0).unwrap());
+            let block_id = BlockId::new(Some([block; 32]), 1, Some([block; 32]));
+            let timestamp = Timestamp::new(1, 0).unwrap();
+            let fields = Fields::Vote(Vote { kind, height, round, block_id, timestamp });
+            LastSigned::of(&chain(), &Mark::signed(fields))
+        };
+        let [one, other] = [1, 2].map(vote);
+        let unknown = LastSigned::of(&chain(), &Mark::bytes_unknown(one.hrs));
+        let mut states = ApprovedStates::default();
+        let mut approve = |last: &LastSigned, it| states.approve(&chain(), last.clone(), None, &it);
+        assert_eq!(approve(&one, replies([one.clone()])), Ok(one.clone()));
+        assert_eq!(approve(&other, replies([])), Ok(unknown.clone()));
+        let anew = ApprovedStates::default().approve(&chain(), one, None, &replies([other]));
+        assert_eq!(anew, Ok(unknown));
+    }
+
     #[test]
     fn the_old_signer_may_go_on_only_if_all_wait_unapproved_and_never_signed() {
         let (waiting, signed) =
             (Record::before_begin(NOW), Record::floor(Height::new(9).unwrap(), NOW));
         let (none, mut approved) = (ApprovedStates::default(), ApprovedStates::default());
-        approved.approve(&chain(), LastSigned::of(&chain(), signed.mark().unwrap()), None).unwrap();
+        approved.approve(&chain(), up_to(9), None, &replies([])).unwrap();
         assert!(way_back(Some((&none, waiting.clone()))).is_open());
         assert!(!way_back(None).is_open());
         assert!(!way_back(Some((&approved, waiting))).is_open());

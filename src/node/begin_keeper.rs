@@ -207,18 +207,13 @@ impl BeginKeeper {
                 last.hrs
             ));
         }
-        let mut by = self.ask_holders(&chain, &own).await.in_favour(&last);
+        let (replies, given) = (self.ask_holders(&chain, &own).await, last.hrs);
+        let approved =
+            self.approved.lock().await.approve(&chain, last, own.record.as_ref(), &replies);
+        let last = approved.map_err(|later| format!("{given} is not approved: {later}"))?;
+        let mut by = replies.in_favour(&last);
         by.push(self.me);
         by.sort_unstable();
-        let approved =
-            self.approved.lock().await.approve(&chain, last.clone(), own.record.as_ref());
-        approved.map_err(|later| {
-            format!(
-                "this member knows of a later signature than {}: {later}. Give the state of the signer that was used last, or \
-                 --state-height with a height that the chain has not reached",
-                last.hrs
-            )
-        })?;
         info!(%chain, last = %last.hrs, "the state of the old signer is approved");
         self.has_approval.notify_one();
         Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cosigner::custody::{BeginReplies, BeginReply, LastSigned};
+use cosigner::custody::{BeginReplies, BeginReply, LastSigned, LaterState};
 use cosigner::signing::{ChainSnapshot, Input};
 use cosigner::types::{Height, MemberId, UnixMillis};
 use cosigner::watermark::Record;
@@ -85,20 +85,26 @@ impl World {
         if self.old_signer.is_wanted_back {
             return self.withdraw(pid, &own);
         }
-        let above_chain = self.highest() + 1;
+        let (above_chain, me) = (self.highest() + 1, self.processes[&pid].member);
+        let others = own.holders.iter().filter(|member| **member != me);
+        let replies = others.filter_map(|it| Some((*it, self.begin_reply(pid, *it)?)));
+        let replies = BeginReplies(replies.collect());
         let process = self.processes.get_mut(&pid).unwrap();
         let is_careless = !self.calm && self.old_signer.careless.contains(&process.member);
         let agreed =
             self.old_signer.last.map(|last| self.old_signer.instead.unwrap_or(last).max(last));
         let Some(mut height) = is_careless.then_some(STALE).or(agreed) else { return };
-        let mut approve =
-            |height| process.approved.approve(chain(), up_to(height), own.record.as_ref());
+        let mut approve = |height| {
+            process.approved.approve(chain(), up_to(height), own.record.as_ref(), &replies)
+        };
+        let mut approved = approve(height);
         // The refusal asks for a height that the chain has not reached, and the page for an old signer that has stopped.
-        if approve(height).is_err() && self.old_signer.last.is_some() {
+        if matches!(approved, Err(LaterState::Signed(_))) && self.old_signer.last.is_some() {
             (height, self.old_signer.instead) = (above_chain, Some(above_chain));
-            approve(height).unwrap();
+            approved = approve(height);
         }
-        self.story.tell(self.now, pid, || format!("its operator approves height {height}"));
+        let refusal = approved.err();
+        self.story.tell(self.now, pid, || format!("its operator approves {height}: {refusal:?}"));
     }
 
     /// The old signer is started again if the answer says that it may be.

@@ -233,7 +233,8 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
     let chain = Arc::<Mutex<Chain>>::default();
     let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
     let begin = |height: &str, url: &str| {
-        run(cluster.home(1), &["begin", "--state-height", height, "--rpc", url], "")
+        let file = format!(r#"{{"height":"{height}","round":0,"step":3}}"#);
+        run(cluster.home(1), &["begin", "--state-file", "-", "--rpc", url], &file)
     };
     // The old signer still runs, has stopped long ago, or was started again for a while.
     let absent = "a".repeat(100);
@@ -253,9 +254,11 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
     let (code, said) = begin("3", &url);
     assert!(code == 3 && said.contains("to 99 are too old to be searched"), "{said}");
     chain.lock().unwrap().letters = format!("cccc{absent}");
-    let ahead = ["begin", "--state-file", "-", "--rpc", &url];
-    let (code, said) = run(cluster.home(1), &ahead, r#"{"height":"106","round":0,"step":3}"#);
+    let (code, said) = begin("106", &url);
     assert!(code == 1 && said.contains("its node is at height 104"), "{said}");
+    // The old signer has voted above the newest block.
+    let (code, said) = run(cluster.home(1), &["begin", "--state-height", "104", "--rpc", &url], "");
+    assert!(code == 3 && said.contains("the chain has reached height 105"), "{said}");
     assert_eq!(begin("4", &format!("http://127.0.0.1:{}", ports::free())).0, 1, "nobody listens");
     assert!(waits(cluster.home(1)));
     let (code, said) = begin("4", &url);

@@ -27,7 +27,8 @@ const OTHERWISE: &str =
 /// many have approved as sign together; the rest follows by itself. It also takes back a chain that was handed over: approve that on all.
 ///
 /// The state is refused if the blocks of the chain have a later vote of this validator, or if it is more than 1000 blocks old, or older
-/// than all that the node has kept. The blocks are seen with --rpc, or with `rpc` in the [[chain]] of cosigner.toml.
+/// than all that the node has kept; --state-height, if that height has a block. The blocks are seen with --rpc, or with `rpc` in the
+/// [[chain]] of cosigner.toml.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -62,7 +63,8 @@ pub(super) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = waiting_key(home, args.chain_id.as_ref())?;
     let last = LastSigned::of(&chain, &args.mark(home, &chain, &key)?);
-    check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref())?;
+    let is_unreached = args.state_height.is_some();
+    check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref(), is_unreached)?;
     let stored = peek(&home.watermarks(), &chain, &key.id());
     let is_handed_over =
         stored.is_ok_and(|it| it.record.elsewhere() == Some(Elsewhere::HandedOver));
@@ -101,14 +103,15 @@ fn waiting_key(home: &Home, named: Option<&ChainId>) -> Result<(ChainId, PublicK
     Ok((chain.clone(), key.clone()))
 }
 
-/// Refuses a state that is older than a vote in the chain's blocks. Only a node that was `named` has to answer: that of the settings may
-/// be the validator, which stands still.
+/// Refuses a state that is older than a vote in the chain's blocks, and a height that the operator says `is_unreached` if it has a block.
+/// Only a node that was `named` has to answer: that of the settings may be the validator, which stands still.
 fn check_blocks(
     home: &Home,
     chain: &ChainId,
     key: &PublicKey,
     last: Hrs,
     named: Option<&HostPort>,
+    is_unreached: bool,
 ) -> Result<(), Failure> {
     let settings = home.settings(&Overrides::default())?;
     let set = settings.chains.iter().find(|it| it.id == *chain).and_then(|it| it.rpc.as_ref());
@@ -123,13 +126,24 @@ fn check_blocks(
     note(format_args!("comparing with the blocks at http://{rpc}"));
     // Only a floor is ahead of its chain. A vote follows the block before it.
     let is_behind = |latest: i64| !is_floor(last) && latest.saturating_add(1) < last.height.get();
-    let searched = blocks.precommit_after(last).and_then(|searched| match searched {
+    let searched = match is_unreached {
+        true => blocks.newest().map(LaterVote::NoneUpTo),
+        false => blocks.precommit_after(last),
+    };
+    let searched = searched.and_then(|searched| match searched {
         LaterVote::NoneUpTo(latest) if is_behind(latest) => {
             Err(format!("its node is at height {latest}, and the state at {}", last.height))
         }
         searched => Ok(searched),
     });
     match searched {
+        Ok(LaterVote::NoneUpTo(latest)) if is_unreached && latest >= last.height.get() => {
+            return Err(Failure::refused(format!(
+                "the chain has reached height {}, and the old signer may have signed there: give --state-height some blocks above \
+                 that. Nothing was approved",
+                latest.saturating_add(1)
+            )));
+        }
         Ok(LaterVote::NoneUpTo(latest)) => {
             note(format_args!("those up to height {latest} have no later vote of this validator"));
         }
@@ -169,7 +183,7 @@ pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> 
         members_and_verb(&by, "has", "have")
     ));
     let (chain, key) = waiting_key(home, Some(&chain))?;
-    check_blocks(home, &chain, &key, last.hrs, None)?;
+    check_blocks(home, &chain, &key, last.hrs, None, false)?;
     approve(home, chain, last, yes).map(|()| true)
 }
 

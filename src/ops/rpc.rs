@@ -112,6 +112,11 @@ where
         Ok(LaterVote::NoneUpTo(latest))
     }
 
+    /// The height of the node's newest block.
+    pub fn newest(&self) -> Result<i64, String> {
+        Ok(self.heights()?.1)
+    }
+
     /// The first and the last block that the node has.
     fn heights(&self) -> Result<(i64, i64), String> {
         let status = self.result("/status")?.unwrap_or_default();

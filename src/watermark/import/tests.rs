@@ -276,7 +276,7 @@ fn a_round_in_quotes_is_refused_with_the_programs_that_write_it() {
     for dialect in [Dialect::CometBft, Dialect::Kms, Dialect::CometKms] {
         let refused = read(dialect, "", json).unwrap_err();
         let text = refused.to_string();
-        assert!(text.contains("before its first start"), "{text}");
+        assert!(text.contains("--state-later") && !text.contains("--state-height"), "{text}");
         assert!(text.contains("--from tmkms") && text.contains("--from horcrux"), "{text}");
     }
     is_unknown(read(Dialect::Horcrux, "priv_validator_state.json", json), "361402/0/3");

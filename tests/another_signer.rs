@@ -776,6 +776,38 @@ fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {
     }
 }
 
+/// The start that finds it out begins a later incarnation itself, and a reboot empties the boot record.
+#[test]
+fn a_disk_that_another_member_has_shown_to_be_old_is_not_trusted_before_it_is_proven() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    let image = cluster.directory().join("image");
+    let reboot = |cluster: &mut Cluster| {
+        cluster.terminate(1);
+        cluster.reboot(1);
+    };
+    let trust =
+        |cluster: &Cluster| said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+    reboot(&mut cluster);
+    disk::copy(cluster.home(1), &image);
+    for _ in 0..2 {
+        cluster.start(1);
+        cluster.wait_ready(1);
+        reboot(&mut cluster);
+    }
+    cluster.terminate(3);
+    disk::copy(&image, cluster.home(1));
+    cluster.start(1);
+    cluster.wait_fenced_for(1, &[3]);
+    reboot(&mut cluster);
+    let (code, said) = trust(&cluster);
+    assert!(code == Some(3) && said.contains("gone back in time"), "{said}");
+    cluster.start(3);
+    cluster.start(1);
+    cluster.wait_ready(1);
+    reboot(&mut cluster);
+    assert_eq!(trust(&cluster).0, Some(0));
+}
+
 #[test]
 fn the_operators_word_for_a_disk_is_known_wherever_a_start_runs() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));

@@ -27,7 +27,7 @@ const TRUSTED: &[u8] = b"trusted";
 const PROVEN_IN: &[u8] = b"proven in";
 /// There if the present incarnation was begun by the operator's word: the others may not know it.
 const UNTOLD: &[u8] = b"untold";
-/// There if a start has found that this disk went back, in one boot (its id), and the others have not answered since.
+/// There if a process has found that this disk went back, or that a copy has run, and the others have not answered since.
 const WENT_BACK: &[u8] = b"went back";
 /// There as long as this state was made anew from nothing and has not learnt from the others
 /// (`state rejoin`).
@@ -49,8 +49,8 @@ pub struct StoredIncarnations {
     /// In this boot the operator answers for this disk, this once.
     pub trusted: Option<BootId>,
     pub proven_in: Option<BootId>,
-    /// The boot in which this disk was refuted, until it is proven.
-    pub refuted: Option<BootId>,
+    /// This disk is known to lack something, until it is proven.
+    pub refuted: bool,
     /// Not all that should know the present incarnation were asked when it began: each start tells it to all.
     pub untold: bool,
     /// Made from nothing: it says nothing about what was signed.
@@ -115,15 +115,15 @@ impl IncarnationStore {
         self.write(batch.delete(NAMESPACE, TRUSTED).delete(NAMESPACE, LOST))
     }
 
-    /// The boot record of this boot refutes this disk. Each start writes to it, so that the numbers say so less and less.
-    pub fn refute(&mut self, boot: BootId) -> Result<(), StoreError> {
-        self.write(Batch::new().put(NAMESPACE, WENT_BACK, &boot.0))
+    /// The boot record refutes this disk, or a later incarnation than it knows. What a start writes next wipes both signs out.
+    pub fn refute(&mut self) -> Result<(), StoreError> {
+        self.write(put_refuted(Batch::new()))
     }
 
     /// Another process of this member has begun: the boot record of this boot proves this disk no more, and the
     /// next start asks.
     pub fn give_up(&mut self) -> Result<(), StoreError> {
-        self.write(put_unproven(Batch::new()))
+        self.write(put_refuted(put_unproven(Batch::new())))
     }
 
     fn write(&mut self, batch: Batch) -> Result<(), StoreError> {
@@ -138,6 +138,10 @@ impl IncarnationStore {
 /// watermarks: that raises the numbers by which a disk that went back is known.
 pub fn put_unproven(batch: Batch) -> Batch {
     batch.delete(NAMESPACE, TAG)
+}
+
+fn put_refuted(batch: Batch) -> Batch {
+    batch.put(NAMESPACE, WENT_BACK, &[1])
 }
 
 /// Adds to a batch that a watermark is about to be made by the operator's word: no boot has proven that.
@@ -292,9 +296,8 @@ pub fn read_incarnations(
     let seq = seq.map_or(0, u64::from_be_bytes);
     let boot = |name| fixed(state, name, "what the operator answers for");
     let (trusted, proven_in) = (boot(TRUSTED)?.map(BootId), boot(PROVEN_IN)?.map(BootId));
-    let refuted = boot(WENT_BACK)?.map(BootId);
     let is_there = |name| state.get(NAMESPACE, name).map(|found| found.is_some());
-    let (untold, lost) = (is_there(UNTOLD)?, is_there(LOST)?);
+    let (untold, lost, refuted) = (is_there(UNTOLD)?, is_there(LOST)?, is_there(WENT_BACK)?);
     Ok(StoredIncarnations { own, recorded, tag, seq, trusted, proven_in, refuted, untold, lost })
 }
 
@@ -370,7 +373,7 @@ mod tests {
             seq: 0,
             trusted,
             proven_in: None,
-            refuted: None,
+            refuted: false,
             untold: false,
             lost: false,
         };
@@ -401,14 +404,14 @@ mod tests {
             seq: 5,
             trusted: None,
             proven_in,
-            refuted: None,
+            refuted: false,
             untold: false,
             lost: false,
         };
         assert_eq!((read().unwrap(), book.seq()), (incarnations, 5));
 
         book.give_up().unwrap();
-        assert_eq!(read().unwrap().tag, None);
+        assert_eq!(read().map(|it| (it.tag, it.refuted)).unwrap(), (None, true));
 
         // An incarnation that somebody wrote into the record of another member.
         let forged = SignedIncarnation::begin(&ours, two, later).unwrap();

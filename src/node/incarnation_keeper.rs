@@ -159,8 +159,10 @@ impl Keeping {
         Ok(self.boot_record.note(self.incarnation_store.seq())?)
     }
 
+    /// Begins above an incarnation that this disk did not know: nobody may vouch for it any more (I8).
     fn begin(&mut self, number: u64) -> Result<SignedIncarnation, KeepError> {
         let incarnation = next_incarnation(number)?;
+        self.incarnation_store.refute()?;
         self.incarnation_store.begin(incarnation)?;
         sign_incarnation(&self.setup.identity, self.setup.me, incarnation)
     }

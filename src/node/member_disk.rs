@@ -51,16 +51,15 @@ impl<'t> Opened<'t> {
     }
 
     fn judge(&self) -> MemberDisk {
-        let boot = BootId::present().ok();
-        if boot.is_some() && boot == self.incarnations.refuted {
+        if self.incarnations.refuted {
             return MemberDisk::WentBack(
-                "a start has found that it was put back, and the others have not answered since"
+                "a start has found that it was put back, or that a copy of this home has run, and the others have not answered since"
                     .to_owned(),
             );
         }
         let mut boot_records = self.boot_records.iter().map(BootRecord::content);
         let disk = DiskAtStart {
-            boot,
+            boot: BootId::present().ok(),
             here: boot_records.next().flatten(),
             earlier: boot_records.next().flatten(),
             tag: self.incarnations.tag,

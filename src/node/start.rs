@@ -545,8 +545,8 @@ impl Place {
         // Open the port first: if it is in use, nothing on the disk may change.
         let listener = listen::open("[node] listen", listen)?;
         let mut incarnation_store = IncarnationStore::new(state.clone(), &incarnations);
-        if let Some(boot) = found.refuted {
-            incarnation_store.refute(boot).map_err(KeepError::from)?;
+        if found.refuted {
+            incarnation_store.refute().map_err(KeepError::from)?;
         }
         found.disown_boot_records()?;
         let start = found.start;
@@ -705,7 +705,7 @@ mod tests {
                 earlier: None,
                 start,
                 is_never_restored: false,
-                refuted: None,
+                refuted: false,
                 unconfigured_chains: Vec::new(),
             };
             let raft = watch::channel(None).1;

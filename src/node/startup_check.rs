@@ -28,8 +28,8 @@ pub(super) struct Found {
     /// Whether the disk is current, or the other members must be asked.
     pub(super) start: Start,
     pub(super) is_never_restored: bool,
-    /// The boot whose boot record says that this disk has gone back.
-    pub(super) refuted: Option<BootId>,
+    /// Whether a boot record says that this disk has gone back.
+    pub(super) refuted: bool,
     /// Watermark files of chains that are not in the settings.
     pub(super) unconfigured_chains: Vec<UnconfiguredChain>,
 }
@@ -58,7 +58,7 @@ impl Found {
             earlier,
             start,
             is_never_restored: false,
-            refuted: None,
+            refuted: false,
             unconfigured_chains,
         })
     }
@@ -129,7 +129,7 @@ impl Found {
             };
             warn!(why, "disk_is_never_restored does not count for this start");
         }
-        let refuted = disk.contradiction().and(disk.boot);
+        let refuted = disk.contradiction().is_some();
         let unconfigured_chains = files.unconfigured_chains(chains);
         Ok(Self { boot_record, earlier, start, is_never_restored, refuted, unconfigured_chains })
     }
@@ -324,7 +324,7 @@ pub(super) mod tests {
             seq: 0,
             trusted: None,
             proven_in: None,
-            refuted: None,
+            refuted: false,
             untold: false,
             lost: false,
         };

@@ -369,6 +369,9 @@ impl StateRecovery {
             number,
             "the others know a later incarnation of this member than this disk does: beginning one above it"
         );
+        if !self.lost {
+            warn!("this disk has gone back in time, or a copy of this home has run since");
+        }
         self.phase = Phase::Beginning(recovery.again());
         self.stop_waiting_at = None;
         cx.effects.push(Effect::BeginIncarnation { number });

@@ -265,6 +265,34 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
     assert!(code == 0 && said.contains("have no later vote"), "{said}");
 }
 
+/// Names a node with these blocks in the settings of a member.
+fn with_rpc(cluster: &Cluster, id: usize, letters: &str) -> Arc<Mutex<Chain>> {
+    let chain = Arc::<Mutex<Chain>>::default();
+    letters.clone_into(&mut chain.lock().unwrap().letters);
+    let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
+    edit(cluster, id, |text| text.replace("[[chain]]", &format!("[[chain]]\nrpc = \"{url}\"")));
+    chain
+}
+
+#[test]
+fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
+    let mut cluster = Cluster::new(Shape::file(1).state_later());
+    let chain = with_rpc(&cluster, 1, "cccccc");
+    cluster.start(1);
+    let has_seen =
+        || cluster.try_status(1).is_some_and(|it| it["chains"][0]["compared_height"] == 5);
+    wait::until(PATIENCE, || cluster.log(1), has_seen);
+    // What is left to ask is far behind.
+    chain.lock().unwrap().letters = "c".to_owned();
+    let begin = |height: i64| {
+        let file = format!(r#"{{"height":"{height}","round":0,"step":3}}"#);
+        run(cluster.home(1), &["begin", "--state-file", "-"], &file)
+    };
+    let (code, said) = begin(4);
+    assert!(code == 2 && said.contains("a vote of this validator in block 5"), "{said}");
+    assert_eq!(begin(7).0, 0);
+}
+
 #[test]
 fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
@@ -277,17 +305,17 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
             .arg(cluster.home(id));
         assert!(export.output().unwrap().status.success());
     }
+    let chain = with_rpc(&cluster, 3, "a");
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
-    // One of them may have had no part in the last signature.
-    let has_signed = |id: &usize| told(cluster.home(*id), &["state", "show"], "").contains("5/0/3");
-    let signer = cluster.ids().into_iter().find(has_signed).unwrap();
-    let (code, said) = run(cluster.home(signer), &["begin", "--state-height", "3"], "");
+    let (code, said) = run(cluster.home(1), &["begin", "--state-height", "3"], "");
     assert!(code == 2 && said.contains("knows of a later signature"), "{said}");
     told(cluster.home(1), &["begin", "--state-height", "40"], "");
     told(cluster.home(2), &["approve"], "y");
     [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
     assert!(told(cluster.home(3), &["state", "show"], "").contains("handed over"));
+    // These votes are the cluster's own.
+    chain.lock().unwrap().letters = "c".repeat(42);
     assert!(told(cluster.home(3), &["approve"], "y").contains("above height 40"));
     cluster.wait_all_ready();
     let ending = asker.ask(&Ask::new(Kind::Precommit, 40, [2; 32]), PATIENCE);

@@ -173,7 +173,7 @@ fn check_blocks(
 
 /// Approves the state that another member has. Returns whether there was one.
 pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> {
-    let ControlReply::Beginning(Beginning { chain, last, by, .. }) =
+    let ControlReply::Beginning(Beginning { chain, last, by, has_begun, .. }) =
         ask(home, &ControlRequest::Begin(BeginRequest::Show))?
     else {
         return Ok(false);
@@ -183,7 +183,9 @@ pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> 
         members_and_verb(&by, "has", "have")
     ));
     let (chain, key) = waiting_key(home, Some(&chain))?;
-    check_blocks(home, &chain, &key, last.hrs, None, false)?;
+    if !has_begun {
+        check_blocks(home, &chain, &key, last.hrs, None, false)?;
+    }
     approve(home, chain, last, yes).map(|()| true)
 }
 

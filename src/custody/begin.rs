@@ -61,7 +61,7 @@ struct Approved {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LaterState {
     #[error(
-        "this member knows of a later signature, {0}. Give the state of the signer that was used last, or --state-height with a height \
+        "a cosigner knows of a later signature, {0}. Give the state of the signer that was used last, or --state-height with a height \
          that the chain has not reached"
     )]
     Signed(Hrs),
@@ -114,6 +114,17 @@ impl BeginReplies {
         highest.filter(|last| Some(last.hrs) >= last_known(own))
     }
 
+    /// Whether so many sign already that the chain goes on. Later votes are theirs then, and whoever begins now begins above them.
+    pub fn has_begun(&self, needed: u16) -> bool {
+        self.members(|it| it.signs.is_some()).len() >= needed.into()
+    }
+
+    /// The last signature that one of them knows of, unless one signs: that is from before the chain came back.
+    fn last_known(&self) -> Option<Hrs> {
+        let is_from_before = self.0.values().all(|it| it.signs.is_none());
+        self.0.values().filter_map(|it| it.last_known).max().filter(|_| is_from_before)
+    }
+
     fn approved(&self) -> impl Iterator<Item = (MemberId, &LastSigned)> {
         self.0.iter().filter_map(|(member, it)| Some((*member, it.approved.as_ref()?)))
     }
@@ -143,7 +154,7 @@ impl ApprovedStates {
         own: Option<&Record>,
         replies: &BeginReplies,
     ) -> Result<LastSigned, LaterState> {
-        if let Some(later) = last_known(own).filter(|known| last.hrs < *known) {
+        if let Some(later) = last_known(own).max(replies.last_known()).filter(|it| last.hrs < *it) {
             return Err(LaterState::Signed(later));
         }
         let before = self.unused(chain);
@@ -254,6 +265,14 @@ mod tests {
         assert_eq!(approve(3, replies([up_to(3)])), Err(LaterState::ApprovedHere(later)));
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(3)]), 2).is_some());
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(8)]), 2).is_none());
+    }
+
+    #[test]
+    fn no_state_counts_below_a_signature_that_another_member_knows_of() {
+        let (mut others, later) = (replies([up_to(3)]), up_to(7).hrs);
+        others.0.values_mut().for_each(|it| it.last_known = Some(later));
+        let approved = ApprovedStates::default().approve(&chain(), up_to(3), None, &others);
+        assert_eq!(approved, Err(LaterState::Signed(later)));
     }
 
     #[test]

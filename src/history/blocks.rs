@@ -81,6 +81,11 @@ impl Blocks {
         runs.map(|&Run { from, to, .. }| Heights { from, to })
     }
 
+    /// The highest height that has a precommit of this validator.
+    pub fn last_vote(&self) -> Option<i64> {
+        self.with(InBlock::Commit).chain(self.with(InBlock::Nil)).map(|heights| heights.to).max()
+    }
+
     /// Notes heights. What was known of them, and of higher ones, is dropped: the chain has begun anew then.
     pub fn note(&mut self, Heights { from, to }: Heights, vote: InBlock) {
         self.edition = self.edition.saturating_add(1);

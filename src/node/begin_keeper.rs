@@ -15,6 +15,7 @@ use super::control_socket::ControlReply;
 use super::event::Event;
 use super::share_calls::{self, OtherMembers};
 use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, WayBack};
+use crate::history::History;
 use crate::signing::{ChainSnapshot, Input, Starting};
 use crate::types::{ChainId, KeyId, MemberId, Threshold};
 use crate::watermark::Record;
@@ -49,6 +50,8 @@ pub struct Beginning {
     pub by: Vec<MemberId>,
     /// So many sign together.
     pub needed: u16,
+    /// So many others sign already.
+    pub has_begun: bool,
 }
 
 /// What a withdrawal has come to.
@@ -74,6 +77,7 @@ pub(super) struct BeginKeeper {
     me: MemberId,
     keys: BTreeMap<ChainId, KeyId>,
     events: UnboundedSender<Event>,
+    history: History,
     /// `None` for a node alone.
     others: Option<OtherMembers>,
     /// Held until the engine has been told: a withdrawal comes before that, or too late.
@@ -96,6 +100,7 @@ impl BeginKeeper {
         me: MemberId,
         chains: impl Iterator<Item = &'s Starting> + Clone,
         events: &UnboundedSender<Event>,
+        history: &History,
         others: Option<OtherMembers>,
     ) -> Arc<Self> {
         let waiting =
@@ -108,6 +113,7 @@ impl BeginKeeper {
             me,
             keys: chains.map(|it| (it.key.chain.clone(), it.key.id)).collect(),
             events: events.clone(),
+            history: history.clone(),
             others,
             approved: Mutex::default(),
             has_approval: Notify::new(),
@@ -182,13 +188,9 @@ impl BeginKeeper {
         {
             let replies = self.ask_holders(&chain, &own).await;
             if let Some(last) = replies.highest_approved(own.record.as_ref()).cloned() {
-                let by = replies.in_favour(&last);
-                return ControlReply::Beginning(Beginning {
-                    chain,
-                    last,
-                    by,
-                    needed: needed(&own),
-                });
+                let (by, needed) = (replies.in_favour(&last), needed(&own));
+                let has_begun = replies.has_begun(needed);
+                return ControlReply::Beginning(Beginning { chain, last, by, needed, has_begun });
             }
         }
         ControlReply::Changed { changed: false }
@@ -208,6 +210,15 @@ impl BeginKeeper {
             ));
         }
         let (replies, given) = (self.ask_holders(&chain, &own).await, last.hrs);
+        let (needed, has_begun) = (needed(&own), replies.has_begun(needed(&own)));
+        // The node that has shown these blocks may be the old signer, and has stopped with it.
+        let seen = self.history.blocks(&chain).last_vote().filter(|_| !has_begun);
+        if let Some(height) = seen.filter(|height| *height > given.height.get()) {
+            return Err(format!(
+                "{given} is not approved: the cosigners have seen a vote of this validator in block {height}. Stop the old signer for \
+                 good, and copy its state again"
+            ));
+        }
         let approved =
             self.approved.lock().await.approve(&chain, last, own.record.as_ref(), &replies);
         let last = approved.map_err(|later| format!("{given} is not approved: {later}"))?;
@@ -216,7 +227,7 @@ impl BeginKeeper {
         by.sort_unstable();
         info!(%chain, last = %last.hrs, "the state of the old signer is approved");
         self.has_approval.notify_one();
-        Ok(ControlReply::Beginning(Beginning { chain, last, by, needed: needed(&own) }))
+        Ok(ControlReply::Beginning(Beginning { chain, last, by, needed, has_begun }))
     }
 
     /// Takes back what has not been carried out here, and only then asks whether an old signer may go on.

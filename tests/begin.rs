@@ -314,6 +314,9 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     told(cluster.home(2), &["approve"], "y");
     [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
     assert!(told(cluster.home(3), &["state", "show"], "").contains("handed over"));
+    let later = r#"{"height":"41","round":0,"step":3}"#;
+    let (code, said) = run(cluster.home(3), &["begin", "--state-file", "-"], later);
+    assert!(code == 2 && said.contains("has begun on the others already, below 41/0/3"), "{said}");
     // These votes are the cluster's own.
     chain.lock().unwrap().letters = "c".repeat(42);
     assert!(told(cluster.home(3), &["approve"], "y").contains("above height 40"));

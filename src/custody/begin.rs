@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Bytes, LastSigned};
-use crate::types::{ChainId, Hrs, KeyId, MemberId};
+use crate::types::{ChainId, Hrs, KeyId, MemberId, Round};
 use crate::watermark::{Mark, Record, Stored, Told, highest};
 
 /// What a member says of a chain to one that waits.
@@ -119,6 +119,12 @@ impl BeginReplies {
         self.members(|it| it.signs.is_some()).len() >= needed.into()
     }
 
+    /// Whether they would sign again what the old signer has, by this state. A height that the chain has not reached says nothing of that.
+    pub fn has_begun_below(&self, needed: u16, last: Hrs) -> bool {
+        let is_below = self.0.values().all(|it| it.last_known < Some(last));
+        self.has_begun(needed) && is_below && last.round != Round::MAX
+    }
+
     /// The last signature that one of them knows of, unless one signs: that is from before the chain came back.
     fn last_known(&self) -> Option<Hrs> {
         let is_from_before = self.0.values().all(|it| it.signs.is_none());
@@ -216,7 +222,7 @@ impl ApprovedStates {
 mod tests {
     use super::*;
     use crate::privval::{BlockId, Fields, Vote, VoteKind};
-    use crate::types::{Height, Round, Timestamp, UnixMillis};
+    use crate::types::{Height, Timestamp, UnixMillis};
     use crate::watermark::Elsewhere;
 
     const NOW: UnixMillis = UnixMillis(1);

@@ -17,7 +17,7 @@ use super::share_calls::{self, OtherMembers};
 use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, WayBack};
 use crate::history::History;
 use crate::signing::{ChainSnapshot, Input, Starting};
-use crate::types::{ChainId, KeyId, MemberId, Threshold};
+use crate::types::{ChainId, Hrs, KeyId, MemberId, Threshold};
 use crate::watermark::Record;
 
 /// How often the others are asked while a chain waits.
@@ -93,6 +93,13 @@ fn waits(chain: &ChainSnapshot) -> bool {
 
 fn needed(chain: &ChainSnapshot) -> u16 {
     chain.threshold.map_or(u16::MAX, Threshold::t)
+}
+
+fn begun_below(chain: &ChainId, place: &str, last: Hrs) -> String {
+    format!(
+        "chain {chain} has begun {place} already, below {last}. If the old signer has signed since, stop it and all cosigners, and run \
+         `cosigner state import` on each"
+    )
 }
 
 impl BeginKeeper {
@@ -203,14 +210,13 @@ impl BeginKeeper {
             if own.watermark >= Some(last.hrs) {
                 return Ok(ControlReply::Changed { changed: false });
             }
-            return Err(format!(
-                "chain {chain} has begun here already, below {}. If the old signer has signed since, stop it and all cosigners, and run \
-                 `cosigner state import` on each",
-                last.hrs
-            ));
+            return Err(begun_below(&chain, "here", last.hrs));
         }
         let (replies, given) = (self.ask_holders(&chain, &own).await, last.hrs);
         let (needed, has_begun) = (needed(&own), replies.has_begun(needed(&own)));
+        if replies.has_begun_below(needed, given) {
+            return Err(begun_below(&chain, "on the others", given));
+        }
         // The node that has shown these blocks may be the old signer, and has stopped with it.
         let seen = self.history.blocks(&chain).last_vote().filter(|_| !has_begun);
         if let Some(height) = seen.filter(|height| *height > given.height.get()) {

@@ -46,7 +46,8 @@ pub(super) struct Args {
     /// The chain; may be left out if the home has only one
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// A state file of the old signer, copied after it has stopped, or - for standard input; of several the highest counts
+    /// A state file of the old signer, copied after it has stopped, or - for standard input. Give those of all its machines at
+    /// once: the highest counts
     #[arg(long = "state-file", value_name = "FILE", num_args = 1.., group = "state")]
     state_files: Vec<PathBuf>,
     /// The program that wrote the files

@@ -68,6 +68,10 @@ const FORMER_SHARES: &str = "it has answered, but its shares are former ones, so
 /// Why more answers are needed than usual.
 const UNCONFIRMED: &str = "it has to answer, too: the others disagree about a ceiling, a handover, a replaced machine or the shares in use";
 
+/// The same after a change of holders that this disk does not know.
+const OTHER_HOLDERS: &str = "it has to answer, too: the others name other holders than this disk does. If it has left the cluster, never start it: make \
+     this cosigner anew with `cosigner member replace`";
+
 /// An answer to the state recovery of a peer. It waits until everything that it reports is on disk.
 struct PendingAnswer {
     peer: MemberId,
@@ -271,9 +275,12 @@ impl StateRecovery {
                 let others = cx.members.iter().filter(|&&member| member != cx.me);
                 let missing = others.filter(|&member| !snapshot.counted.contains(member));
                 let is_unconfirmed = answers.waits_for_confirmation(&cx.participant, cx.wall);
+                let has_usual_number =
+                    snapshot.counted.len() >= self.needed && answers.passed_over().is_empty();
                 let why = |member| match answers.passed_over().get(member) {
                     Some(why) => Some(why.to_string()),
-                    None => is_unconfirmed.then(|| UNCONFIRMED.to_owned()),
+                    None if is_unconfirmed => Some(UNCONFIRMED.to_owned()),
+                    None => has_usual_number.then(|| OTHER_HOLDERS.to_owned()),
                 };
                 snapshot.missing = missing.map(|member| (*member, why(member))).collect();
                 let others = answers.missing().into_iter().filter_map(|member| {

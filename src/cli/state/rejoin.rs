@@ -40,7 +40,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
     confirm(
         format_args!(
             "Member {me} gets a new, empty state. The other cosigners will tell it at its start what it has signed.\n\
-         The old machine and every copy of this home must be stopped for good, and no other cosigner's state may be lost.\n\
+         The old machine and every copy of this home must be stopped for good, and no other cosigner's state may be lost or older.\n\
          Type {WORD} to go on: "
         ),
         WORD,

@@ -154,7 +154,8 @@ fn an_approval_ends_with_its_process_and_a_member_that_was_down_follows() {
     it.cluster.kill(3);
     let (code, said) = run(it.cluster.home(1), &["approve", "--withdraw"], "");
     assert!(code == 3 && said.contains("member 3 does not answer"), "{said}");
-    it.begin(1);
+    let (code, said) = run(it.cluster.home(1), &["begin", "--state-file", "-"], &it.state);
+    assert!(code == 0 && said.contains("WARNING: member 3 does not answer"), "{said}");
     it.assert_begun();
     // However far the chain is from the height at which it has waited.
     it.cluster.start(3);

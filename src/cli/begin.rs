@@ -13,7 +13,7 @@ use crate::custody::{LastSigned, WayBack};
 use crate::home::{Home, consensus_keys};
 use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest, Withdrawal};
 use crate::ops::{Comparison, LaterVote, get_from};
-use crate::types::{ChainId, Height, HostPort, Hrs, PublicKey, members_and_verb};
+use crate::types::{ChainId, Height, HostPort, Hrs, MemberId, PublicKey, members_and_verb};
 use crate::watermark::{Elsewhere, Mark, Record, highest, peek};
 
 /// How to do without a file that is refused.
@@ -75,7 +75,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         ));
     }
     // In a script, the command itself is the operator's word.
-    approve(home, chain, last, !io::stdin().is_terminal())
+    approve(home, chain, last, !io::stdin().is_terminal()).map(|unheard| warn_of(&unheard))
 }
 
 impl Args {
@@ -174,7 +174,7 @@ fn check_blocks(
 
 /// Approves the state that another member has. Returns whether there was one.
 pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> {
-    let ControlReply::Beginning(Beginning { chain, last, by, has_begun, .. }) =
+    let ControlReply::Beginning(Beginning { chain, last, by, has_begun, unheard, .. }) =
         ask(home, &ControlRequest::Begin(BeginRequest::Show))?
     else {
         return Ok(false);
@@ -183,14 +183,21 @@ pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> 
         "{} approved that chain {chain} begins",
         members_and_verb(&by, "has", "have")
     ));
+    warn_of(&unheard);
     let (chain, key) = waiting_key(home, Some(&chain))?;
     if !has_begun {
         check_blocks(home, &chain, &key, last.hrs, None, false)?;
     }
-    approve(home, chain, last, yes).map(|()| true)
+    approve(home, chain, last, yes).map(|_| true)
 }
 
-fn approve(home: &Home, chain: ChainId, last: LastSigned, yes: bool) -> Result<(), Failure> {
+/// Returns the holders that have not answered.
+fn approve(
+    home: &Home,
+    chain: ChainId,
+    last: LastSigned,
+    yes: bool,
+) -> Result<Vec<MemberId>, Failure> {
     match is_floor(last.hrs) {
         true => note(format_args!(
             "  chain {chain}: everything above height {} may be signed",
@@ -209,8 +216,10 @@ fn approve(home: &Home, chain: ChainId, last: LastSigned, yes: bool) -> Result<(
         return Err(Failure::refused("nothing was approved"));
     }
     let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
-    let ControlReply::Beginning(Beginning { chain, by, needed, .. }) = ask(home, &request)? else {
-        return print("the chain has begun here already\n");
+    let ControlReply::Beginning(Beginning { chain, by, needed, unheard, .. }) =
+        ask(home, &request)?
+    else {
+        return print("the chain has begun here already\n").map(|()| Vec::new());
     };
     print(&match usize::from(needed).saturating_sub(by.len()) {
         0 => format!(
@@ -222,7 +231,17 @@ fn approve(home: &Home, chain: ChainId, last: LastSigned, yes: bool) -> Result<(
         more => format!(
             "approved. Chain {chain} begins when you run `cosigner approve` on {more} more cosigners\n"
         ),
-    })
+    })?;
+    Ok(unheard)
+}
+
+fn warn_of(unheard: &[MemberId]) {
+    if !unheard.is_empty() {
+        note(format_args!(
+            "WARNING: {} not answer. If a later state was given there, this one is too low",
+            members_and_verb(unheard, "does", "do")
+        ));
+    }
 }
 
 pub(super) fn withdraw(home: &Home) -> Result<Withdrawal, Failure> {

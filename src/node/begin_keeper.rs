@@ -52,6 +52,8 @@ pub struct Beginning {
     pub needed: u16,
     /// So many others sign already.
     pub has_begun: bool,
+    /// Holders that have not answered: they may know of a later state.
+    pub unheard: Vec<MemberId>,
 }
 
 /// What a withdrawal has come to.
@@ -195,9 +197,7 @@ impl BeginKeeper {
         {
             let replies = self.ask_holders(&chain, &own).await;
             if let Some(last) = replies.highest_approved(own.record.as_ref()).cloned() {
-                let (by, needed) = (replies.in_favour(&last), needed(&own));
-                let has_begun = replies.has_begun(needed);
-                return ControlReply::Beginning(Beginning { chain, last, by, needed, has_begun });
+                return ControlReply::Beginning(self.beginning(chain, last, &own, &replies));
             }
         }
         ControlReply::Changed { changed: false }
@@ -228,12 +228,26 @@ impl BeginKeeper {
         let approved =
             self.approved.lock().await.approve(&chain, last, own.record.as_ref(), &replies);
         let last = approved.map_err(|later| format!("{given} is not approved: {later}"))?;
-        let mut by = replies.in_favour(&last);
-        by.push(self.me);
-        by.sort_unstable();
         info!(%chain, last = %last.hrs, "the state of the old signer is approved");
         self.has_approval.notify_one();
-        Ok(ControlReply::Beginning(Beginning { chain, last, by, needed, has_begun }))
+        let mut beginning = self.beginning(chain, last, &own, &replies);
+        beginning.by.push(self.me);
+        beginning.by.sort_unstable();
+        Ok(ControlReply::Beginning(beginning))
+    }
+
+    /// How far the others are with this state.
+    fn beginning(
+        &self,
+        chain: ChainId,
+        last: LastSigned,
+        own: &ChainSnapshot,
+        replies: &BeginReplies,
+    ) -> Beginning {
+        let (by, needed) = (replies.in_favour(&last), needed(own));
+        let others = own.holders.iter().copied().filter(|member| *member != self.me);
+        let unheard = others.filter(|member| !replies.0.contains_key(member)).collect();
+        Beginning { chain, last, by, needed, has_begun: replies.has_begun(needed), unheard }
     }
 
     /// Takes back what has not been carried out here, and only then asks whether an old signer may go on.

@@ -435,6 +435,10 @@ fn chains_are_added_to_a_cluster_that_runs() {
         machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
     }
     name_on_all(&mut machines, &whole);
+    // They start anew one after the other, and a node asks for five seconds only.
+    for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
+        machines.wait_serving(machine, "juno-1");
+    }
     assert_signs_after(&mut juno, 70);
 
     // A node alone, whose settings are changed by hand.

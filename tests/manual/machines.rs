@@ -224,7 +224,19 @@ impl Machines {
         wait::until(PATIENCE, log, || answer().is_ok_and(|answer| answer.status == 200));
     }
 
-    /// Waits until nothing but a key is missing.
+    /// Waits until a cosigner has started anew with one more chain, and is ready.
+    #[track_caller]
+    pub fn wait_serving(&self, machine: &str, chain: &str) {
+        let serves = || {
+            let answer = http::get(self.ops[machine], "/status").ok()?;
+            let status: Value = serde_json::from_str(&answer.body).ok()?;
+            Some(status["chains"].as_array()?.iter().any(|it| it["id"] == chain))
+        };
+        let log = || format!("{machine}: {}", tail(&self.path(machine, "log"), 30));
+        wait::until(PATIENCE, log, || serves() == Some(true));
+        self.wait_ready(machine);
+    }
+
     /// Until it holds a key that waits for its old signer, and lacks nothing else.
     pub fn wait_for_begin(&self, machine: &str) {
         let said = || http::get(self.ops[machine], "/readyz").map(|answer| answer.body);

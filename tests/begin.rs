@@ -207,6 +207,10 @@ fn whole_keys_wait_too_alone_and_in_a_cluster() {
     for members in [1, 3] {
         let mut it = Move::prepared(Shape::file(members));
         it.assert_waits();
+        if members == 1 {
+            let said = told(it.cluster.home(1), &["approve", "--withdraw"], "");
+            assert!(said.contains("its old signer may be started again"), "{said}");
+        }
         for id in 1..=it.cluster.quorum() {
             told(it.cluster.home(id), &["begin", "--state-height", &LAST.to_string()], "");
         }
@@ -325,6 +329,19 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     let ending = asker.ask(&Ask::new(Kind::Precommit, 40, [2; 32]), PATIENCE);
     assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
     signs(&mut asker, 41);
+}
+
+#[test]
+fn a_chain_does_not_come_back_with_its_own_export() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 5);
+    cluster.terminate(1);
+    let out = cluster.directory().join("state.json").display().to_string();
+    told(cluster.home(1), &["state", "export", "--disk-is-never-restored", "--out", &out], "");
+    cluster.start(1);
+    wait_proven(&cluster, 1);
+    let (code, said) = run(cluster.home(1), &["begin", "--state-file", &out], "");
+    assert!(code == 3 && said.contains("it may be the export of these cosigners"), "{said}");
 }
 
 #[test]

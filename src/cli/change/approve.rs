@@ -47,10 +47,10 @@ pub(super) struct Answers {
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let known = members(home)?;
     if args.withdraw {
         return withdraw(home);
     }
+    let known = members(home)?;
     if args.answers.number.is_empty() && begin::approve_proposed(home, args.answers.yes)? {
         return Ok(());
     }
@@ -63,8 +63,10 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 fn withdraw(home: &Home) -> Result<(), Failure> {
     let Withdrawal { changed, concerned, ways_back } = begin::withdraw(home)?;
-    let was_change =
-        !changed && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
+    // A node alone has no members to change.
+    let may_be_change = !changed && home.cluster_toml().exists();
+    let was_change = may_be_change
+        && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
     let done = match (changed, was_change) {
         (true, _) => "withdrawn on this member",
         (_, true) => {

@@ -424,6 +424,8 @@ fn chains_are_added_to_a_cluster_that_runs() {
     );
     machines.start("desk");
     machines.wait_ready("desk");
+    // Below that height the other two are both needed, and neither starts anew for the next chain.
+    assert_signs_after(&mut osmosis, 600);
 
     let key =
         PublicKey::ed25519(key::write_throwaway(&machines.path("desk", "root/juno_key.json")));
@@ -435,7 +437,7 @@ fn chains_are_added_to_a_cluster_that_runs() {
         machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
     }
     name_on_all(&mut machines, &whole);
-    // They start anew one after the other, and a node asks for five seconds only.
+    // They start anew one after the other.
     for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
         machines.wait_serving(machine, "juno-1");
     }

@@ -341,7 +341,7 @@ fn a_chain_does_not_come_back_with_its_own_export() {
     cluster.start(1);
     wait_proven(&cluster, 1);
     let (code, said) = run(cluster.home(1), &["begin", "--state-file", &out], "");
-    assert!(code == 3 && said.contains("it may be the export of these cosigners"), "{said}");
+    assert!(code == 2 && said.contains("it may be the export of these cosigners"), "{said}");
 }
 
 #[test]

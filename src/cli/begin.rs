@@ -66,16 +66,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let last = LastSigned::of(&chain, &args.mark(home, &chain, &key)?);
     let is_unreached = args.state_height.is_some();
     check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref(), is_unreached)?;
-    let stored = peek(&home.watermarks(), &chain, &key.id()).map(|it| it.record);
-    let handed_over = stored.ok().filter(|it| it.elsewhere() == Some(Elsewhere::HandedOver));
-    if !is_unreached && handed_over.as_ref().is_some_and(|it| it.hrs() == Some(last.hrs)) {
-        return Err(Failure::refused(format!(
-            "by this state nobody has signed since chain {chain} was handed over: it may be the export of these cosigners. Give the \
-             state of the signer that was used last. If nobody has signed, give --state-height with a height that the chain has not \
-             reached, or stop the cosigners and run `cosigner state import` on each. Nothing was approved"
-        )));
-    }
-    if handed_over.is_some() && home.cluster_toml().exists() {
+    let stored = peek(&home.watermarks(), &chain, &key.id());
+    let is_handed_over =
+        stored.is_ok_and(|it| it.record.elsewhere() == Some(Elsewhere::HandedOver));
+    if is_handed_over && home.cluster_toml().exists() {
         note(format_args!(
             "this chain was handed over: approve on ALL other cosigners, also after it has begun. None follows by itself"
         ));

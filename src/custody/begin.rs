@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId, Round};
-use crate::watermark::{Mark, Record, Stored, Told, highest};
+use crate::watermark::{Elsewhere, Mark, Record, Stored, Told, highest};
 
 /// What a member says of a chain to one that waits.
 #[derive(Debug, Serialize, Deserialize)]
@@ -75,6 +75,12 @@ pub enum LaterState {
          run `cosigner approve --withdraw` there first"
     )]
     ApprovedBy(MemberId, Hrs),
+    #[error(
+        "by this state nobody has signed since the chain was handed over: it may be the export of these cosigners. Give the state of \
+         the signer that was used last. If nobody has signed, give --state-height with a height that the chain has not reached, or \
+         stop the cosigners and run `cosigner state import` on each"
+    )]
+    OwnExport,
 }
 
 /// The last signature that a member knows of.
@@ -160,8 +166,15 @@ impl ApprovedStates {
         own: Option<&Record>,
         replies: &BeginReplies,
     ) -> Result<LastSigned, LaterState> {
-        if let Some(later) = last_known(own).max(replies.last_known()).filter(|it| last.hrs < *it) {
+        let known = last_known(own).max(replies.last_known());
+        if let Some(later) = known.filter(|it| last.hrs < *it) {
             return Err(LaterState::Signed(later));
+        }
+        // A floor is the operator's word. Where others sign, this member may have heard of their state.
+        let is_exported = own.is_some_and(|own| own.elsewhere() == Some(Elsewhere::HandedOver));
+        let is_first = last.hrs.round != Round::MAX && !replies.has_begun(1);
+        if is_exported && is_first && known == Some(last.hrs) {
+            return Err(LaterState::OwnExport);
         }
         let before = self.unused(chain);
         if let Some(later) = before.filter(|before| before.hrs > last.hrs) {
@@ -223,7 +236,6 @@ mod tests {
     use super::*;
     use crate::privval::{BlockId, Fields, Vote, VoteKind};
     use crate::types::{Height, Timestamp, UnixMillis};
-    use crate::watermark::Elsewhere;
 
     const NOW: UnixMillis = UnixMillis(1);
 

@@ -374,6 +374,10 @@ fn name_on_all(machines: &mut Machines, command: &str) {
         said.contains("All members have the key")
     });
     assert!(is_in, "{said}");
+    // They start anew one after the other.
+    for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
+        machines.wait_serving(machine, "juno-1");
+    }
 }
 
 #[test]
@@ -437,10 +441,6 @@ fn chains_are_added_to_a_cluster_that_runs() {
         machines.run(machine, "cp -p $MACHINES/desk/root/juno_key.json /var/lib/cosigner/");
     }
     name_on_all(&mut machines, &whole);
-    // They start anew one after the other.
-    for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
-        machines.wait_serving(machine, "juno-1");
-    }
     assert_signs_after(&mut juno, 70);
 
     // A node alone, whose settings are changed by hand.

@@ -134,7 +134,7 @@ fn state_files_of_older_programs_are_read_and_a_round_in_quotes_names_them() {
     let new = ceremony.path("new");
     for args in [with(ceremony.args(), "--out", &new), with(ceremony.init_args(0), "--home", &new)]
     {
-        run(&args).refused(2, &["--state-file", "--from tmkms", "--state-later"]);
+        run(&args).refused(2, &["--state-file", "--from tmkms", "--from horcrux", "--state-later"]);
     }
     ceremony.write("state.json", r#"{"height": "13001", "round": 99999999999, "step": 3}"#);
     ceremony.split_with("--out", &new).refused(2, &["the round \"99999999999\""]);

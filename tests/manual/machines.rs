@@ -207,13 +207,19 @@ impl Machines {
     /// Waits until a cosigner is connected to all others; it may have no key yet.
     #[track_caller]
     pub fn wait_linked(&self, machine: &str) {
-        let is_linked = || {
-            let answer = http::get(self.ops[machine], "/status").ok()?;
-            let status: Value = serde_json::from_str(&answer.body).ok()?;
+        self.wait_status(machine, |status| {
             Some(status["members"].as_array()?.iter().all(|member| member["connected"] == true))
+        });
+    }
+
+    #[track_caller]
+    fn wait_status(&self, machine: &str, says: impl Fn(&Value) -> Option<bool>) {
+        let answer = || {
+            let answer = http::get(self.ops[machine], "/status").ok()?;
+            says(&serde_json::from_str(&answer.body).ok()?)
         };
         let log = || format!("{machine}: {}", tail(&self.path(machine, "log"), 30));
-        wait::until(PATIENCE, log, || is_linked() == Some(true));
+        wait::until(PATIENCE, log, || answer() == Some(true));
     }
 
     /// Waits until a cosigner is ready to sign.
@@ -227,13 +233,9 @@ impl Machines {
     /// Waits until a cosigner has started anew with one more chain, and is ready.
     #[track_caller]
     pub fn wait_serving(&self, machine: &str, chain: &str) {
-        let serves = || {
-            let answer = http::get(self.ops[machine], "/status").ok()?;
-            let status: Value = serde_json::from_str(&answer.body).ok()?;
+        self.wait_status(machine, |status| {
             Some(status["chains"].as_array()?.iter().any(|it| it["id"] == chain))
-        };
-        let log = || format!("{machine}: {}", tail(&self.path(machine, "log"), 30));
-        wait::until(PATIENCE, log, || serves() == Some(true));
+        });
         self.wait_ready(machine);
     }
 

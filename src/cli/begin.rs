@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use super::address::{chain_id, unknown_chain, which_chain};
 use super::running::ask;
-use super::state::{Program, check_meant, height, is_floor, now, read_state_file};
+use super::state::{Program, check_meant, height, now, read_state_file};
 use super::{Failure, note, print};
 use crate::cli::change::approve::is_confirmed;
 use crate::config::Overrides;
@@ -14,7 +14,7 @@ use crate::home::{Home, consensus_keys};
 use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest, Withdrawal};
 use crate::ops::{Comparison, LaterVote, get_from};
 use crate::types::{ChainId, Height, HostPort, Hrs, MemberId, PublicKey, members_and_verb};
-use crate::watermark::{Elsewhere, Mark, Record, highest, peek};
+use crate::watermark::{Elsewhere, Mark, Record, highest, is_floor, peek};
 
 /// How to do without a file that is refused.
 const OTHERWISE: &str =

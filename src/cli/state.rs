@@ -21,10 +21,8 @@ use crate::node::{
     NodeError, above_lone_writes, check_lone_disk, note_older_disk, renew_lone_disk,
 };
 use crate::privval::sign_bytes;
-use crate::types::{
-    ChainId, Height, Hrs, KeyId, PublicKey, Round, Signature, Step, UnixMillis, Verifier,
-};
-use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile};
+use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
+use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile, is_floor};
 
 pub(super) use export::{hand_over, is_current, signed_elsewhere};
 pub(super) use import::{Program, read_state_file};
@@ -195,11 +193,6 @@ pub(super) fn words(hrs: Option<Hrs>) -> String {
         }
         Some(hrs) => format!("watermark {hrs}"),
     }
-}
-
-/// Whether this is what `init` and `raise` write.
-pub(super) fn is_floor(hrs: Hrs) -> bool {
-    hrs.round == Round::MAX && hrs.step == Step::Precommit
 }
 
 /// The chain that was named; else the only one that is served, or that there is.

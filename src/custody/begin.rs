@@ -8,8 +8,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use super::{Bytes, LastSigned};
-use crate::types::{ChainId, Hrs, KeyId, MemberId, Round};
-use crate::watermark::{Elsewhere, Mark, Record, Stored, Told, highest};
+use crate::types::{ChainId, Hrs, KeyId, MemberId};
+use crate::watermark::{Elsewhere, Mark, Record, Stored, Told, highest, is_floor};
 
 /// What a member says of a chain to one that waits.
 #[derive(Debug, Serialize, Deserialize)]
@@ -59,7 +59,7 @@ struct Approved {
 
 /// Why a state cannot be the last one of the old signer.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LaterState {
+pub enum NotTheLast {
     #[error(
         "a cosigner knows of a later signature, {0}. Give the state of the signer that was used last, or --state-height with a height \
          that the chain has not reached"
@@ -128,7 +128,7 @@ impl BeginReplies {
     /// Whether they would sign again what the old signer has, by this state. A height that the chain has not reached says nothing of that.
     pub fn has_begun_below(&self, needed: u16, last: Hrs) -> bool {
         let is_below = self.0.values().all(|it| it.last_known < Some(last));
-        self.has_begun(needed) && is_below && last.round != Round::MAX
+        self.has_begun(needed) && is_below && !is_floor(last)
     }
 
     /// The last signature that one of them knows of, unless one signs: that is from before the chain came back.
@@ -158,30 +158,30 @@ impl ApprovedStates {
     /// Returns what is approved now.
     ///
     /// # Errors
-    /// [`LaterState`]; nothing has changed then.
+    /// [`NotTheLast`]; nothing has changed then.
     pub fn approve(
         &mut self,
         chain: &ChainId,
         last: LastSigned,
         own: Option<&Record>,
         replies: &BeginReplies,
-    ) -> Result<LastSigned, LaterState> {
+    ) -> Result<LastSigned, NotTheLast> {
         let known = last_known(own).max(replies.last_known());
         if let Some(later) = known.filter(|it| last.hrs < *it) {
-            return Err(LaterState::Signed(later));
+            return Err(NotTheLast::Signed(later));
         }
         // A floor is the operator's word. Where others sign, this member may have heard of their state.
         let is_exported = own.is_some_and(|own| own.elsewhere() == Some(Elsewhere::HandedOver));
-        let is_first = last.hrs.round != Round::MAX && !replies.has_begun(1);
+        let is_first = !is_floor(last.hrs) && !replies.has_begun(1);
         if is_exported && is_first && known == Some(last.hrs) {
-            return Err(LaterState::OwnExport);
+            return Err(NotTheLast::OwnExport);
         }
         let before = self.unused(chain);
         if let Some(later) = before.filter(|before| before.hrs > last.hrs) {
-            return Err(LaterState::ApprovedHere(later.hrs));
+            return Err(NotTheLast::ApprovedHere(later.hrs));
         }
         if let Some((member, later)) = replies.later_than(&last) {
-            return Err(LaterState::ApprovedBy(member, later));
+            return Err(NotTheLast::ApprovedBy(member, later));
         }
         let all = replies.approved().map(|(_, it)| it).chain(before).chain([&last]);
         let merged = highest(all.map(|it| Some(it.mark(chain))));
@@ -235,7 +235,7 @@ impl ApprovedStates {
 mod tests {
     use super::*;
     use crate::privval::{BlockId, Fields, Vote, VoteKind};
-    use crate::types::{Height, Timestamp, UnixMillis};
+    use crate::types::{Height, Round, Timestamp, UnixMillis};
 
     const NOW: UnixMillis = UnixMillis(1);
 
@@ -277,10 +277,10 @@ mod tests {
         let (mut states, later) = (ApprovedStates::default(), up_to(7).hrs);
         let mut approve = |height, others| states.approve(&chain(), up_to(height), None, &others);
         let second = MemberId::new(2).unwrap();
-        assert_eq!(approve(3, replies([up_to(7)])), Err(LaterState::ApprovedBy(second, later)));
+        assert_eq!(approve(3, replies([up_to(7)])), Err(NotTheLast::ApprovedBy(second, later)));
         assert_eq!(approve(3, replies([])), Ok(up_to(3)));
         assert_eq!(approve(7, replies([up_to(3)])), Ok(up_to(7)));
-        assert_eq!(approve(3, replies([up_to(3)])), Err(LaterState::ApprovedHere(later)));
+        assert_eq!(approve(3, replies([up_to(3)])), Err(NotTheLast::ApprovedHere(later)));
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(3)]), 2).is_some());
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(8)]), 2).is_none());
     }
@@ -290,7 +290,7 @@ mod tests {
         let (mut others, later) = (replies([up_to(3)]), up_to(7).hrs);
         others.0.values_mut().for_each(|it| it.last_known = Some(later));
         let approved = ApprovedStates::default().approve(&chain(), up_to(3), None, &others);
-        assert_eq!(approved, Err(LaterState::Signed(later)));
+        assert_eq!(approved, Err(NotTheLast::Signed(later)));
     }
 
     #[test]

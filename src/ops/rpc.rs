@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::history::{Heights, InBlock};
 use crate::types::{Height, Hrs, Round, Step, printable};
+use crate::watermark::is_floor;
 
 /// After this long, a comparison leaves the rest to the next one.
 const AT_A_TIME: Duration = Duration::from_secs(1);
@@ -92,7 +93,7 @@ where
         let (earliest, latest) = self.heights()?;
         let oldest = earliest.max(latest.saturating_sub(MOST_SEARCHED));
         // Nothing is later at the height of a floor.
-        let first = last.height.get().saturating_add((last.round == Round::MAX).into()).max(1);
+        let first = last.height.get().saturating_add(is_floor(last).into()).max(1);
         for height in (first..=latest).rev() {
             let path = format!("/commit?height={height}");
             let answer = if height < oldest { None } else { self.result(&path)? };

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use cosigner::custody::{BeginReplies, BeginReply, LastSigned, LaterState};
+use cosigner::custody::{BeginReplies, BeginReply, LastSigned, NotTheLast};
 use cosigner::signing::{ChainSnapshot, Input};
 use cosigner::types::{Height, MemberId, UnixMillis};
 use cosigner::watermark::Record;
@@ -99,7 +99,7 @@ impl World {
         };
         let mut approved = approve(height);
         // The refusal asks for a height that the chain has not reached, and the page for an old signer that has stopped.
-        if matches!(approved, Err(LaterState::Signed(_))) && self.old_signer.last.is_some() {
+        if matches!(approved, Err(NotTheLast::Signed(_))) && self.old_signer.last.is_some() {
             (height, self.old_signer.instead) = (above_chain, Some(above_chain));
             approved = approve(height);
         }

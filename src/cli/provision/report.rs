@@ -7,11 +7,12 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
-use crate::cli::state::{AWAITS_BEGIN, is_floor};
+use crate::cli::state::AWAITS_BEGIN;
 use crate::config::BERACHAIN_RAW_BYTES;
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::validator::Address;
+use crate::watermark::is_floor;
 
 pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String {
     let (chain, public_key) = (&key.args.chain_id, &key.public_key);

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{check_meant, is_floor, key_of, refused, verifies, words, writing};
+use super::{check_meant, key_of, refused, verifies, words, writing};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::fs::write_new;
@@ -14,7 +14,9 @@ use crate::node::{MemberDisk, check_lone_disk, has_started_alone, keep_proof, me
 use crate::privval::sign_bytes;
 use crate::raft::{Settled, settled_in};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
-use crate::watermark::{Elsewhere, Mark, Record, Stored, WatermarkFile, peek, to_cometbft_state};
+use crate::watermark::{
+    Elsewhere, Mark, Record, Stored, WatermarkFile, is_floor, peek, to_cometbft_state,
+};
 
 /// Write the watermark as CometBFT's `priv_validator_state.json`
 ///

@@ -106,6 +106,13 @@ fn a_whole_key_leaves_the_list_when_members_change() {
     reboot(&mut cluster, 1);
     signs(&mut asker, 1);
     never_comes_back(&mut cluster, &WHOLE);
+    // Also where its watermark does not say any more that it was left out.
+    for id in [1, 2, 4] {
+        run(cluster.home(id), &["state", "raise", "--chain-id", ENDED, "--height", "9"], "");
+    }
+    assert!(!told(cluster.home(1), &["state", "show"], "").contains("another signer"));
+    let said = String::from_utf8(add_chain(&cluster, &[1, 2, 4], &WHOLE).stderr).unwrap();
+    assert!(said.contains("It cannot come back"), "{said}");
 }
 
 #[test]

@@ -16,6 +16,9 @@ use crate::keystore::Keystore;
 use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
 use crate::watermark::{Fault, FileError, Record, Stored, WatermarkFile, peek};
 
+/// One for each slot. An addition that was broken off leaves such a watermark file, and may be run again.
+const WRITES_OF_A_NEW_FILE: u64 = 2;
+
 /// A member's home, taken: its lock is held until this is dropped.
 pub(in crate::cli) struct TakenHome {
     home: Home,
@@ -210,8 +213,9 @@ impl TakenHome {
             self.list.keys().get(chain).is_some_and(|own| own.public_key == key.public_key);
         let stored = peek(&self.home.watermarks(), chain, &key.public_key.id());
         // Only a share tells an older list from one that has lost a split key.
-        let had_it = has_other_share
-            || (key.threshold.is_none() && stored.is_ok_and(|it| it.record.elsewhere().is_some()));
+        let was_used =
+            |it: Stored| it.record.elsewhere().is_some() || it.seq > WRITES_OF_A_NEW_FILE;
+        let had_it = has_other_share || (key.threshold.is_none() && stored.is_ok_and(was_used));
         if is_listed || !had_it || self.list.name().is_none() {
             return Ok(());
         }

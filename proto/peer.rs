@@ -685,6 +685,9 @@ pub struct Report {
     /// It does not serve the chain. False from 0.2.0 and before.
     #[prost(bool, tag = "10")]
     pub unserved: bool,
+    /// The chain is neither handed over there, nor waits for its old signer. False from 0.2.0 and before.
+    #[prost(bool, tag = "11")]
+    pub has_begun: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftCall {

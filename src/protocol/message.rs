@@ -165,6 +165,8 @@ pub struct Report {
     pub unable: Option<String>,
     /// Whether it does not serve the chain; `false` from members of 0.2.0 and before.
     pub unserved: bool,
+    /// The chain is neither handed over there, nor waits for its old signer; `false` from members of 0.2.0 and before.
+    pub has_begun: bool,
     /// Its clock; 0 from members of 0.2.0 and before.
     pub now: UnixMillis,
 }
@@ -183,6 +185,7 @@ impl Report {
             setups: Vec::new(),
             unable: None,
             unserved: false,
+            has_begun: false,
             now: UnixMillis(0),
         }
     }

@@ -220,6 +220,11 @@ impl<R: TryCryptoRng> Engine<R> {
                 let record = cx.participant.begin(&chain, last, &told, wall);
                 cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
             }
+            Input::Raise(chain, last) => {
+                let record =
+                    cx.participant.take_over(&chain, vec![Record::at_mark(last, wall)], 0, wall);
+                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
+            }
             Input::Follow(chain, told) => {
                 let record = cx.participant.follow(&chain, &told, wall);
                 cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
@@ -551,6 +556,10 @@ impl<R: TryCryptoRng> Engine<R> {
             match report.unserved || (!is_served && report.unable.is_none()) {
                 true => known.seen.unserved.insert(report.chain.clone()),
                 false => known.seen.unserved.remove(&report.chain),
+            };
+            match report.has_begun {
+                true => known.seen.begun.insert(report.chain.clone()),
+                false => known.seen.begun.remove(&report.chain),
             };
             let unable = report
                 .unable

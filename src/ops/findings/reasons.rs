@@ -14,9 +14,11 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
         // `member_unable` says it of a chain that is served here.
         let seen = own.members.iter().find(|member| member.id == status.node_id);
         let is_told = |line: &Line<'_>| match (NotReady::of(line.word), line.chain, seen) {
-            (Some(NotReady::FormerShare | NotReady::StateFailed), Some(chain), Some(seen)) => {
-                seen.unable.contains_key(&chain.id)
-            }
+            (
+                Some(NotReady::FormerShare | NotReady::StateFailed | NotReady::CeilingReached),
+                Some(chain),
+                Some(seen),
+            ) => seen.unable.contains_key(&chain.id),
             (Some(NotReady::NoKey), _, Some(seen)) => !seen.unable.is_empty(),
             _ => false,
         };

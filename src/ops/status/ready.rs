@@ -105,7 +105,9 @@ impl NotReady {
                     || chain.ceiling.is_some_and(|ceiling| height >= Some(ceiling))
             }
             Self::ValidatorMismatch => chain.misfit.is_some(),
-            Self::FormerShare => chain.unable.is_some() && !chain.state_failed,
+            Self::FormerShare => {
+                chain.unable.is_some() && !chain.state_failed && chain.ceiling != HANDED_OVER
+            }
             _ => false,
         }
     }
@@ -198,7 +200,7 @@ impl Status {
                         Some(self.get_key.as_deref().unwrap_or(GET_KEY).to_owned())
                     }
                     Some(NotReady::ValidatorMismatch) => chain.and_then(|it| it.misfit.clone()),
-                    Some(NotReady::FormerShare) => {
+                    Some(NotReady::FormerShare | NotReady::CeilingReached) => {
                         chain.and_then(|it| of_chain(it.unable.as_ref()?))
                     }
                     Some(NotReady::KeyUnavailable) => {

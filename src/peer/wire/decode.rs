@@ -186,6 +186,7 @@ fn report(report: pb::Report) -> Result<Report, WireError> {
         setups: setups.collect::<Result<_, WireError>>()?,
         now: UnixMillis(report.now),
         unserved: report.unserved,
+        has_begun: report.has_begun,
         unable: (!unable.is_empty()).then_some(unable),
     })
 }

@@ -177,6 +177,7 @@ fn report(report: Report) -> Result<pb::Report, WireError> {
         key_ready: report.key_ready,
         now: report.now.0,
         unserved: report.unserved,
+        has_begun: report.has_begun,
         setups: report.setups.iter().map(|setup| setup.0.to_vec()).collect(),
         unable: printable(report.unable.as_deref().unwrap_or_default(), MAX_REASON_BYTES),
     })

@@ -232,6 +232,7 @@ fn every_message() -> Vec<Message> {
             misfit: Some("other chain".to_owned()),
             unable: Some("no share".to_owned()),
             unserved: true,
+            has_begun: true,
             now: UnixMillis(7),
             ..Report::of(chain(), key())
         }),

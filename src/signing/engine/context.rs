@@ -27,6 +27,10 @@ const FORMER_SHARE: &str =
 const FORMER_KEY: &str = "its key was split since, and signs no more as a whole: destroy the key's file, and put back the \
     cosigner.toml, cluster.toml and keys/ that have the share, or use `cosigner member replace`";
 
+const LEFT_BEHIND: &str = "it counts the chain as another signer's, and other members do not: if the chain is being handed over, stop \
+     those, too. If its other signer has stopped for good, run `cosigner approve` on this member, or `cosigner begin --state-height H` \
+     with a height that the chain has not reached";
+
 /// One node as every part of its engine sees it.
 pub(crate) struct Context {
     pub(crate) me: MemberId,
@@ -225,7 +229,28 @@ impl Context {
         let misfit = self.misfits.own(&chain, self.now).cloned();
         let (setups, unable) = (self.participant.setups(&chain), self.own_inability(&chain));
         let (unserved, now) = (!self.keys.contains_key(&chain), self.wall);
-        Report { chain, key, fields, signature, key_ready, misfit, setups, unable, unserved, now }
+        let has_begun = self.participant.record(&chain).is_some_and(|it| it.elsewhere().is_none());
+        Report {
+            chain,
+            key,
+            fields,
+            signature,
+            key_ready,
+            misfit,
+            setups,
+            unable,
+            unserved,
+            has_begun,
+            now,
+        }
+    }
+
+    /// Whether this member counts a chain as another signer's, while a member with a proven disk does not. Where all do, nothing has failed.
+    fn is_left_behind(&self, chain: &ChainId) -> bool {
+        let is_elsewhere =
+            self.participant.record(chain).is_some_and(|it| it.elsewhere().is_some());
+        let goes_on = |peer: &Peer| peer.seen.state_current && peer.seen.begun.contains(chain);
+        is_elsewhere && self.peers.values().any(goes_on)
     }
 
     /// Why this member takes part in no signature of a chain that it serves, whoever coordinates, and what to do.
@@ -236,7 +261,8 @@ impl Context {
         }
         let is_over = self.participant.is_over(chain);
         let why = if is_over && self.is_whole(chain) { FORMER_KEY } else { FORMER_SHARE };
-        (is_over || self.coordinator.has_former_shares(chain)).then(|| why.to_owned())
+        let former = (is_over || self.coordinator.has_former_shares(chain)).then_some(why);
+        former.or(self.is_left_behind(chain).then_some(LEFT_BEHIND)).map(str::to_owned)
     }
 
     /// The same for any member that is up, as far as is known here.
@@ -258,7 +284,9 @@ impl Context {
     /// Whether this member could sign with its whole key, as far as it knows: both its access to
     /// the key and its watermark work. If the key is split: whether its shares fit those of the others.
     pub(crate) fn is_key_ready(&self, chain: &ChainId) -> bool {
-        if self.participant.is_over(chain) || self.coordinator.has_former_shares(chain) {
+        let is_former =
+            self.participant.is_over(chain) || self.coordinator.has_former_shares(chain);
+        if is_former || self.is_left_behind(chain) {
             return false;
         }
         let is_hindered =

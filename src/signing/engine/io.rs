@@ -143,6 +143,8 @@ pub enum Input {
     },
     /// The old signer of a chain has stopped for good after this, as the operator of this member says. Others have begun, with these records.
     Begin(ChainId, Mark, Vec<Told>),
+    /// The old signer has signed this, says the operator of this member after the chain has begun here.
+    Raise(ChainId, Mark),
     /// Others sign for a chain that this member has left out, and have these records.
     Follow(ChainId, Vec<Told>),
     /// This member holds this of a chain that the process does not serve, and its file has this record.
@@ -319,6 +321,8 @@ pub struct PeerSnapshot {
     pub unable: BTreeMap<ChainId, String>,
     /// Those of them that it does not serve.
     pub unserved: BTreeSet<ChainId>,
+    /// The chains that it neither has handed over nor waits for.
+    pub begun: BTreeSet<ChainId>,
     /// What its validators request that its settings rule out, as it last reported.
     pub misfits: BTreeMap<ChainId, String>,
 }

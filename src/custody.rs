@@ -27,7 +27,7 @@ mod member;
 mod secret;
 
 pub use adopt::{Adoption, Brought, Past, PublicShard, Shard};
-pub use begin::{ApprovedStates, BeginReplies, BeginReply, NotTheLast, WayBack};
+pub use begin::{ApprovedStates, BeginReplies, BeginReply, LateState, NotTheLast, WayBack};
 pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;

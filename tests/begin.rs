@@ -69,6 +69,10 @@ pub fn waits(home: &Path) -> bool {
     told(home, &["state", "show"], "").contains("before `cosigner begin`")
 }
 
+fn wait_begun(cluster: &Cluster, id: usize) {
+    wait::until(PATIENCE, || cluster.log(id), || !waits(cluster.home(id)));
+}
+
 /// Its state recovery has ended.
 pub fn wait_proven(cluster: &Cluster, id: usize) {
     let is_proven = || {
@@ -194,6 +198,8 @@ fn a_key_that_waits_is_not_begun_by_the_repair_of_an_older_disk() {
     disk::put_back(cluster, 1, &image);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3));
+    let (_, said) = run(cluster.home(1), &["state", "show"], "");
+    assert!(said.contains("WARNING: this disk has gone back"), "{said}");
     let said = told(cluster.home(1), &["state", "raise", "--height", "20"], "");
     assert!(said.contains("and stays so"), "{said}");
     cluster.start(1);
@@ -265,6 +271,10 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
     let (code, said) = run(cluster.home(1), &["begin", "--state-height", "104", "--rpc", &url], "");
     assert!(code == 3 && said.contains("the chain has reached height 105"), "{said}");
     assert_eq!(begin("4", &format!("http://127.0.0.1:{}", ports::free())).0, 1, "nobody listens");
+    chain.lock().unwrap().is_catching_up = true;
+    let (code, said) = begin("4", &url);
+    assert!(code == 1 && said.contains("still catching up"), "{said}");
+    chain.lock().unwrap().is_catching_up = false;
     assert!(waits(cluster.home(1)));
     let (code, said) = begin("4", &url);
     assert!(code == 0 && said.contains("have no later vote"), "{said}");
@@ -289,10 +299,8 @@ fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
     wait::until(PATIENCE, || cluster.log(1), has_seen);
     // What is left to ask is far behind.
     chain.lock().unwrap().letters = "c".to_owned();
-    let begin = |height: i64| {
-        let file = format!(r#"{{"height":"{height}","round":0,"step":3}}"#);
-        run(cluster.home(1), &["begin", "--state-file", "-"], &file)
-    };
+    let begin =
+        |height: i64| run(cluster.home(1), &["begin", "--state-file", "-"], &state_at(height));
     let (code, said) = begin(4);
     assert!(code == 2 && said.contains("a vote of this validator in block 5"), "{said}");
     assert_eq!(begin(7).0, 0);
@@ -319,9 +327,10 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     told(cluster.home(2), &["approve"], "y");
     [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
     assert!(told(cluster.home(3), &["state", "show"], "").contains("handed over"));
-    let later = r#"{"height":"41","round":0,"step":3}"#;
-    let (code, said) = run(cluster.home(3), &["begin", "--state-file", "-"], later);
-    assert!(code == 2 && said.contains("has begun on the others already, below 41/0/3"), "{said}");
+    // It neither counts among those that can sign, nor denies what the others sign.
+    assert!(found(&cluster, 1, "member_unable").contains("counts the chain as another signer's"));
+    let (code, said) = run(cluster.home(1), &["drain"], "");
+    assert!(code != 0 && said.contains("Member 3 cannot sign"), "{said}");
     // These votes are the cluster's own.
     chain.lock().unwrap().letters = "c".repeat(42);
     assert!(told(cluster.home(3), &["approve"], "y").contains("above height 40"));
@@ -329,6 +338,31 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     let ending = asker.ask(&Ask::new(Kind::Precommit, 40, [2; 32]), PATIENCE);
     assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
     signs(&mut asker, 41);
+}
+
+/// Of a precommit, without sign bytes.
+fn state_at(height: i64) -> String {
+    format!(r#"{{"height":"{height}","round":0,"step":3}}"#)
+}
+
+#[test]
+fn a_later_state_raises_a_chain_that_has_begun_and_names_who_is_still_below() {
+    for members in [1, 3] {
+        let mut it = Move::prepared(Shape::file(members));
+        let begin =
+            |id, state: &str| run(it.cluster.home(id), &["begin", "--state-file", "-"], state);
+        (1..=it.cluster.quorum()).for_each(|id| assert_eq!(begin(id, &state_at(LAST - 3)).0, 0));
+        it.cluster.ids().into_iter().for_each(|id| wait_begun(&it.cluster, id));
+        // It may be that of another chain.
+        let (code, said) = begin(1, &state_at(LAST + 1000));
+        assert!(code == 2 && said.contains("has begun here already"), "{said}");
+        for id in it.cluster.ids() {
+            let (code, said) = begin(id, &state_at(LAST));
+            assert!(said.contains("had begun below this state"), "{said}");
+            assert_eq!(code == 3 && said.contains("3 can still sign"), id < members, "{said}");
+        }
+        it.assert_begun();
+    }
 }
 
 #[test]

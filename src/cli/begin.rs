@@ -13,7 +13,9 @@ use crate::custody::{LastSigned, WayBack};
 use crate::home::{Home, consensus_keys};
 use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest, Withdrawal};
 use crate::ops::{Comparison, LaterVote, get_from};
-use crate::types::{ChainId, Height, HostPort, Hrs, MemberId, PublicKey, members_and_verb};
+use crate::types::{
+    ChainId, Height, HostPort, Hrs, MemberId, PublicKey, members_and_verb, name_members,
+};
 use crate::watermark::{Elsewhere, Mark, Record, highest, is_floor, peek};
 
 /// How to do without a file that is refused.
@@ -25,6 +27,7 @@ const OTHERWISE: &str =
 /// A key that was set up with --state-later signs nothing, and dials no validator unless it was here before or a state is lost. Stop
 /// the old signer for good, copy its state only then, and run this on one cosigner. Then run `cosigner approve` on others, until as
 /// many have approved as sign together; the rest follows by itself. It also takes back a chain that was handed over: approve that on all.
+/// If a later state turns up after the chain has begun, give it to every cosigner: each raises its watermark.
 ///
 /// The state is refused if the blocks of the chain have a later vote of this validator, or if it is more than 1000 blocks old, or older
 /// than all that the node has kept; --state-height, if that height has a block. The blocks are seen with --rpc, or with `rpc` in the
@@ -39,7 +42,8 @@ Examples:
   cosigner begin --state-height 21000010
 
 `cosigner state import --help` names the files of each program. An approval ends when the node starts anew.
-Exit codes: 0 approved; 1 no node runs; 2 the chain does not wait, or a file is unfit; 3 the state is too old, or you said no.",
+Exit codes: 0 approved; 1 no node runs; 2 the chain does not wait, or a file is unfit; 3 the state is too old, you said no, or
+other cosigners have begun below it.",
     group = clap::ArgGroup::new("state").required(true)
 )]
 pub(super) struct Args {
@@ -135,6 +139,9 @@ fn check_blocks(
         LaterVote::NoneUpTo(latest) if is_behind(latest) => {
             Err(format!("its node is at height {latest}, and the state at {}", last.height))
         }
+        LaterVote::NoneUpTo(latest) if blocks.is_catching_up()? => {
+            Err(format!("its node is still catching up, at height {latest}"))
+        }
         searched => Ok(searched),
     });
     match searched {
@@ -216,11 +223,13 @@ fn approve(
         return Err(Failure::refused("nothing was approved"));
     }
     let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
-    let ControlReply::Beginning(Beginning { chain, by, needed, unheard, .. }) =
-        ask(home, &request)?
-    else {
+    let ControlReply::Beginning(beginning) = ask(home, &request)? else {
         return print("the chain has begun here already\n").map(|()| Vec::new());
     };
+    if beginning.is_raised || !beginning.below.is_empty() {
+        return came_late(beginning).map(|()| Vec::new());
+    }
+    let Beginning { chain, by, needed, unheard, .. } = beginning;
     print(&match usize::from(needed).saturating_sub(by.len()) {
         0 => format!(
             "approved: chain {chain} begins. Start the validator's node, if it does not run\n"
@@ -233,6 +242,25 @@ fn approve(
         ),
     })?;
     Ok(unheard)
+}
+
+/// Of a state that comes after the chain has begun with an earlier one. Fails while other cosigners may still stand there.
+fn came_late(beginning: Beginning) -> Result<(), Failure> {
+    let Beginning { chain, last, unheard, mut below, .. } = beginning;
+    print(&format!(
+        "chain {chain} had begun below this state. This cosigner signs nothing before {} any more\n",
+        last.hrs
+    ))?;
+    below.extend(unheard);
+    below.sort_unstable();
+    if below.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "{} can still sign again what the old signer has: stop the validator's node, and give this state to `cosigner begin` there, \
+         too",
+        name_members(&below)
+    )))
 }
 
 fn warn_of(unheard: &[MemberId]) {

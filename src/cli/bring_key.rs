@@ -114,6 +114,9 @@ impl<'h> RunningMember<'h> {
             (false, false) => {}
             (is_later, _) => {
                 let next = match is_later {
+                    true if recorded.elsewhere().is_some() => {
+                        "it was handed over: to take it back, stop the other signer for good, and give its state to `cosigner begin`"
+                    }
                     true => {
                         "it has begun here, so no other signer may use it. `cosigner state show` says where it stands"
                     }

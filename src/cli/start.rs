@@ -57,7 +57,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     // Whatever ends this start, and mends that: an older disk is refused after a reboot, too.
     let origin = Origin::read(home, args.overrides.overrides());
-    let mut origin = origin.inspect_err(|_| note_older_disk(home))?;
+    let mut origin = origin.inspect_err(|_| _ = note_older_disk(home))?;
     start(home, &mut origin).inspect_err(|failure| {
         note_older_disk(home);
         origin.go_back(&failure.message);

@@ -24,7 +24,7 @@ use crate::privval::sign_bytes;
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
 use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile, is_floor};
 
-pub(super) use export::{hand_over, is_current, signed_elsewhere};
+pub(super) use export::{check_generation, hand_over, is_current, signed_elsewhere};
 pub(super) use import::{Program, read_state_file};
 pub(super) use state_path::check_chain;
 
@@ -90,9 +90,9 @@ pub(super) struct InitArgs {
 }
 
 pub(super) fn run(home: &Home, command: &StateCommand) -> Result<(), Failure> {
-    note_older_disk(home);
+    let is_older = note_older_disk(home);
     match command {
-        StateCommand::Show(args) => show(home, args.json),
+        StateCommand::Show(args) => show(home, args.json, is_older),
         StateCommand::Init(args) => init(home, args),
         StateCommand::Import(args) => import::run(home, args),
         StateCommand::Export(args) => export::run(home, args),
@@ -104,7 +104,14 @@ pub(super) fn run(home: &Home, command: &StateCommand) -> Result<(), Failure> {
     }
 }
 
-fn show(home: &Home, json: bool) -> Result<(), Failure> {
+fn show(home: &Home, json: bool, is_older: bool) -> Result<(), Failure> {
+    // Whoever reads that a key waits, or how far it has signed, may start another signer on it.
+    if is_older {
+        super::note(format_args!(
+            "WARNING: this disk has gone back in time. This node has begun or signed more than is shown: let no other signer go on \
+             from it. `cosigner doctor` says what to do"
+        ));
+    }
     let keys: BTreeMap<KeyId, PublicKey> =
         consensus_keys(home)?.into_values().map(|key| (key.id(), key)).collect();
     let found = watermark::list(&home.watermarks())?;

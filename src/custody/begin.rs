@@ -11,6 +11,9 @@ use super::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use crate::watermark::{Elsewhere, Mark, Record, Stored, Told, highest, is_floor};
 
+/// A state without sign bytes that is so many heights above the watermark, at most, counts as one of this chain.
+const NEAR: i64 = 1000;
+
 /// What a member says of a chain to one that waits.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -88,6 +91,28 @@ fn last_known(own: Option<&Record>) -> Option<Hrs> {
     own.filter(|record| !record.awaits_begin())?.hrs()
 }
 
+/// What a state means for a chain that has begun here.
+#[derive(Debug, PartialEq, Eq)]
+pub enum LateState {
+    /// The watermark covers it.
+    Covered,
+    /// Another machine of the old signer has signed more than was known at the begin: the watermark rises to this (I2).
+    Raises(Mark),
+    /// Nothing shows that it is of this chain, and a raise cannot be undone.
+    Doubtful,
+}
+
+impl LateState {
+    pub fn of(chain: &ChainId, last: &LastSigned, watermark: Option<Hrs>) -> Self {
+        if watermark >= Some(last.hrs) {
+            return Self::Covered;
+        }
+        let (mark, height) = (last.mark(chain), watermark.map_or(0, |it| it.height.get()));
+        let is_near = last.hrs.height.get() <= height.saturating_add(NEAR) && !is_floor(last.hrs);
+        if is_near || mark.fields().is_some() { Self::Raises(mark) } else { Self::Doubtful }
+    }
+}
+
 impl BeginReplies {
     /// Those that have approved this state, or sign already.
     pub fn in_favour(&self, last: &LastSigned) -> Vec<MemberId> {
@@ -125,10 +150,11 @@ impl BeginReplies {
         self.members(|it| it.signs.is_some()).len() >= needed.into()
     }
 
-    /// Whether they would sign again what the old signer has, by this state. A height that the chain has not reached says nothing of that.
-    pub fn has_begun_below(&self, needed: u16, last: Hrs) -> bool {
-        let is_below = self.0.values().all(|it| it.last_known < Some(last));
-        self.has_begun(needed) && is_below && !is_floor(last)
+    /// Those that have begun, and would sign again what the old signer has by this state. None if one is past it: then the chain is.
+    /// A height that the chain has not reached says nothing of what was signed.
+    pub fn begun_below(&self, last: Hrs) -> Vec<MemberId> {
+        let is_past = self.0.values().any(|it| it.has_begun && it.last_known > Some(last));
+        self.members(|it| it.has_begun && it.last_known < Some(last) && !is_past && !is_floor(last))
     }
 
     /// The last signature that one of them knows of, unless one signs: that is from before the chain came back.

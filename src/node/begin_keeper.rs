@@ -9,15 +9,15 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Mutex, Notify, watch};
-use tracing::info;
+use tracing::{info, warn};
 
 use super::control_socket::ControlReply;
 use super::event::Event;
 use super::share_calls::{self, OtherMembers};
-use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, WayBack};
+use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState, WayBack};
 use crate::history::History;
 use crate::signing::{ChainSnapshot, Input, Starting};
-use crate::types::{ChainId, Hrs, KeyId, MemberId, Threshold};
+use crate::types::{ChainId, KeyId, MemberId, Threshold};
 use crate::watermark::Record;
 
 /// How often the others are asked while a chain waits.
@@ -54,6 +54,10 @@ pub struct Beginning {
     pub has_begun: bool,
     /// Holders that have not answered: they may know of a later state.
     pub unheard: Vec<MemberId>,
+    /// Those that have begun below this state.
+    pub below: Vec<MemberId>,
+    /// This member had, too, and has raised its watermark.
+    pub is_raised: bool,
 }
 
 /// What a withdrawal has come to.
@@ -95,13 +99,6 @@ fn waits(chain: &ChainSnapshot) -> bool {
 
 fn needed(chain: &ChainSnapshot) -> u16 {
     chain.threshold.map_or(u16::MAX, Threshold::t)
-}
-
-fn begun_below(chain: &ChainId, place: &str, last: Hrs) -> String {
-    format!(
-        "chain {chain} has begun {place} already, below {last}. If the old signer has signed since, stop it and all cosigners, and run \
-         `cosigner state import` on each"
-    )
 }
 
 impl BeginKeeper {
@@ -207,16 +204,10 @@ impl BeginKeeper {
         let own = self.chains().await?.remove(&chain);
         let own = own.ok_or_else(|| format!("this node does not serve chain {chain}"))?;
         if !waits(&own) {
-            if own.watermark >= Some(last.hrs) {
-                return Ok(ControlReply::Changed { changed: false });
-            }
-            return Err(begun_below(&chain, "here", last.hrs));
+            return self.raise(chain, last, &own).await;
         }
         let (replies, given) = (self.ask_holders(&chain, &own).await, last.hrs);
-        let (needed, has_begun) = (needed(&own), replies.has_begun(needed(&own)));
-        if replies.has_begun_below(needed, given) {
-            return Err(begun_below(&chain, "on the others", given));
-        }
+        let has_begun = replies.has_begun(needed(&own));
         // The node that has shown these blocks may be the old signer, and has stopped with it.
         let seen = self.history.blocks(&chain).last_vote().filter(|_| !has_begun);
         if let Some(height) = seen.filter(|height| *height > given.height.get()) {
@@ -236,6 +227,36 @@ impl BeginKeeper {
         Ok(ControlReply::Beginning(beginning))
     }
 
+    /// Takes a state that comes after the chain has begun here.
+    async fn raise(
+        &self,
+        chain: ChainId,
+        last: LastSigned,
+        own: &ChainSnapshot,
+    ) -> Result<ControlReply, String> {
+        let mark = match LateState::of(&chain, &last, own.watermark) {
+            LateState::Covered => return Ok(ControlReply::Changed { changed: false }),
+            LateState::Raises(mark) => mark,
+            LateState::Doubtful => {
+                return Err(format!(
+                    "chain {chain} has begun here already, below {}. If the old signer has signed since, stop it and all cosigners, and \
+                     run `cosigner state import` or `cosigner state raise` on each",
+                    last.hrs
+                ));
+            }
+        };
+        // Nobody takes it if this node is stopping, and nothing is raised then.
+        let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), mark)));
+        let own = self.chains().await?.remove(&chain).filter(|it| it.watermark >= Some(last.hrs));
+        let own = own.ok_or("the watermark was not raised: read the log, and run this again")?;
+        warn!(%chain, last = %last.hrs, "the chain had begun below a state of its old signer: the watermark is raised");
+        let replies = self.ask_holders(&chain, &own).await;
+        Ok(ControlReply::Beginning(Beginning {
+            is_raised: true,
+            ..self.beginning(chain, last, &own, &replies)
+        }))
+    }
+
     /// How far the others are with this state.
     fn beginning(
         &self,
@@ -247,7 +268,8 @@ impl BeginKeeper {
         let (by, needed) = (replies.in_favour(&last), needed(own));
         let others = own.holders.iter().copied().filter(|member| *member != self.me);
         let unheard = others.filter(|member| !replies.0.contains_key(member)).collect();
-        Beginning { chain, last, by, needed, has_begun: replies.has_begun(needed), unheard }
+        let (has_begun, below) = (replies.has_begun(needed), replies.begun_below(last.hrs));
+        Beginning { chain, last, by, needed, has_begun, unheard, below, is_raised: false }
     }
 
     /// Takes back what has not been carried out here, and only then asks whether an old signer may go on.

@@ -31,18 +31,20 @@ pub fn check_lone_disk(keys: &BTreeMap<ChainId, PublicKey>, home: &Home) -> Resu
 }
 
 /// Notes what the disk of a node alone has forgotten, where a start or a command ends before it looks, whatever its settings say.
-pub fn note_older_disk(home: &Home) {
+/// Returns whether it has forgotten anything.
+pub fn note_older_disk(home: &Home) -> bool {
     if home.cluster_toml().exists() {
-        return;
+        return false;
     }
     let written = writes_known(&BootRecordPlaces::of(home, None), home);
-    let Ok(files) = Files::read(&home.watermarks()) else { return };
+    let Ok(files) = Files::read(&home.watermarks()) else { return false };
     let disk = files.sequences(0);
     let files = files.unconfigured_chains(&BTreeMap::new()).into_iter();
     // Another home of this machine may have what is marked here. But a key that waits would be begun a second time.
-    for file in files.filter(|it| it.record.elsewhere().is_none() || it.record.awaits_begin()) {
-        let _ = judge(&BTreeMap::from([(file.chain, file.key)]), &written, &disk, home);
-    }
+    let own = files.filter(|it| it.record.elsewhere().is_none() || it.record.awaits_begin());
+    let judged =
+        own.map(|file| judge(&BTreeMap::from([(file.chain, file.key)]), &written, &disk, home));
+    judged.filter(Result::is_err).count() > 0
 }
 
 /// What a start would say of this disk, if this node signs alone.

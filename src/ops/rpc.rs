@@ -118,6 +118,12 @@ where
         Ok(self.heights()?.1)
     }
 
+    /// Whether the node says that the chain has later blocks than its own.
+    pub fn is_catching_up(&self) -> Result<bool, String> {
+        let status = self.result("/status")?.unwrap_or_default();
+        Ok(status.pointer("/sync_info/catching_up") == Some(&Value::Bool(true)))
+    }
+
     /// The first and the last block that the node has.
     fn heights(&self) -> Result<(i64, i64), String> {
         let status = self.result("/status")?.unwrap_or_default();

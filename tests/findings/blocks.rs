@@ -16,6 +16,7 @@ use crate::support::wait;
 pub struct Chain {
     /// A letter for each height from 1: commit, nil, absent, not in the set (`-`).
     pub letters: String,
+    pub is_catching_up: bool,
     /// Takes connections, and never answers.
     hangs: bool,
     commits_asked: Vec<usize>,
@@ -47,7 +48,7 @@ pub fn serve(chain: &Arc<Mutex<Chain>>, address: String) -> String {
 fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
     let latest = chain.letters.len();
     let Some(height) = path.split(['?', '&']).find_map(|it| it.strip_prefix("height=")) else {
-        let heights = json!({ "latest_block_height": latest.to_string(), "catching_up": false });
+        let heights = json!({ "latest_block_height": latest.to_string(), "catching_up": chain.is_catching_up });
         return json!({ "node_info": { "network": CHAIN }, "sync_info": heights });
     };
     let height: usize = height.parse().unwrap();

@@ -56,7 +56,6 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
-    check_settled(home, &taken, chain)?;
     let is_proven = is_current(home, &taken, chain, args.disk_is_never_restored)?;
     let stored = peek(&home.watermarks(), chain, &key.id());
     let record = stored.map_err(|error| refused(home, chain, error))?.record;
@@ -123,6 +122,7 @@ pub(in crate::cli) fn is_current(
             taken.keys.get(chain).is_some_and(|key| has_started_alone(home, chain, &key.id()));
         return if is_known || is_never_restored { Ok(true) } else { Err(unseen(chain)) };
     }
+    check_settled(home, taken, chain)?;
     check_holder(home, taken, chain)?;
     let why = match member_disk(home, taken)? {
         MemberDisk::Current => return Ok(true),
@@ -160,7 +160,7 @@ fn check_holder(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<(), 
 }
 
 /// A member that has heard of later shares than its own does not learn what is signed with them.
-fn check_generation(
+pub(in crate::cli) fn check_generation(
     home: &Home,
     taken: &TakenState,
     chain: &ChainId,

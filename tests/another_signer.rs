@@ -350,10 +350,32 @@ fn nothing_is_exported_while_a_member_may_not_know_what_former_holders_have_sign
         keys.set_unsettled(&ChainId::new(CHAIN).unwrap(), former).unwrap();
     };
     unsettled(Some(&[1, 2, 3].map(|id| MemberId::new(id).unwrap()).into()));
-    let (code, said) = state(&cluster, 1, &["export"]);
-    assert!(code == Some(3) && said.contains("`cosigner reshare` again as before"), "{said}");
+    exports_nothing(&cluster, "`cosigner reshare` again as before");
     unsettled(None);
     done(&cluster, 1, &["export"]);
+}
+
+#[test]
+fn nothing_is_exported_by_a_member_that_has_heard_of_later_shares() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    signs(&mut asker, 10, 1);
+    stop_all(&mut cluster);
+    let (dir, chain) = (cluster.home(1).join("state/watermarks"), ChainId::new(CHAIN).unwrap());
+    let (mut file, ..) = WatermarkFile::open(&dir, &chain, &cluster.public_key().id()).unwrap();
+    file.write(&file.record().clone().with_lowest(2)).unwrap();
+    drop(file);
+    exports_nothing(&cluster, "other cosigners have later shares");
+}
+
+/// Member 1, neither its state nor a shard for Horcrux.
+#[track_caller]
+fn exports_nothing(cluster: &Cluster, why: &str) {
+    let out = cluster.directory().join("exported.json");
+    for export in [&["state", "export"][..], &["share", "export", "--to", "horcrux"]] {
+        let flags = ["--chain-id", CHAIN, "--out", out.to_str().unwrap()];
+        let (code, said) = crate::changes::run(cluster.home(1), &[export, &flags].concat(), "");
+        assert!(code == 3 && said.contains(why) && !out.exists(), "{said}");
+    }
 }
 
 /// A second home for the same chain and key, which has another one besides.

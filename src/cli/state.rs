@@ -24,7 +24,7 @@ use crate::privval::sign_bytes;
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
 use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile, is_floor};
 
-pub(super) use export::{check_generation, hand_over, is_current, signed_elsewhere};
+pub(super) use export::{hand_over, is_current, signed_elsewhere};
 pub(super) use import::{Program, read_state_file};
 pub(super) use state_path::check_chain;
 

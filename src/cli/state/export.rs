@@ -59,7 +59,6 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let is_proven = is_current(home, &taken, chain, args.disk_is_never_restored)?;
     let stored = peek(&home.watermarks(), chain, &key.id());
     let record = stored.map_err(|error| refused(home, chain, error))?.record;
-    check_generation(home, &taken, chain, &record)?;
     // The next signer of that other chain would begin too low.
     let is_ahead = |other: &Stored| other.record.hrs() > record.hrs();
     check_meant(home, args.chain_id.as_ref(), chain, is_ahead)?;
@@ -122,8 +121,9 @@ pub(in crate::cli) fn is_current(
             taken.keys.get(chain).is_some_and(|key| has_started_alone(home, chain, &key.id()));
         return if is_known || is_never_restored { Ok(true) } else { Err(unseen(chain)) };
     }
-    check_settled(home, taken, chain)?;
+    check_settled(home, chain)?;
     check_holder(home, taken, chain)?;
+    check_generation(home, chain)?;
     let why = match member_disk(home, taken)? {
         MemberDisk::Current => return Ok(true),
         MemberDisk::WentBack(why) => format!("this disk has gone back in time: {why}"),
@@ -160,15 +160,12 @@ fn check_holder(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<(), 
 }
 
 /// A member that has heard of later shares than its own does not learn what is signed with them.
-pub(in crate::cli) fn check_generation(
-    home: &Home,
-    taken: &TakenState,
-    chain: &ChainId,
-    record: &Record,
-) -> Result<(), Failure> {
-    if taken.state.is_none()
-        || home.cluster()?.keys().get(chain).is_none_or(|key| key.generation >= record.lowest())
-    {
+fn check_generation(home: &Home, chain: &ChainId) -> Result<(), Failure> {
+    let is_former = |key: &ClusterKey| {
+        let stored = peek(&home.watermarks(), chain, &key.public_key.id());
+        stored.is_ok_and(|it| key.generation < it.record.lowest())
+    };
+    if !home.cluster()?.keys().get(chain).is_some_and(is_former) {
         return Ok(());
     }
     Err(Failure::refused(format!(
@@ -177,9 +174,9 @@ pub(in crate::cli) fn check_generation(
 }
 
 /// While its holders change, a member may not have heard yet what those before have signed.
-fn check_settled(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<(), Failure> {
+fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
     let is_split = |key: &ClusterKey| key.threshold.is_some();
-    if taken.state.is_none() || !home.cluster()?.keys().get(chain).is_some_and(is_split) {
+    if !home.cluster()?.keys().get(chain).is_some_and(is_split) {
         return Ok(());
     }
     if !StoredKeys::open(&home.keys())

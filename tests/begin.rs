@@ -366,6 +366,18 @@ fn a_later_state_raises_a_chain_that_has_begun_and_names_who_is_still_below() {
 }
 
 #[test]
+fn a_late_state_with_another_block_leaves_none_to_sign_at_its_step() {
+    let mut it = Move::prepared(Shape::new(2, 3));
+    [1, 2].into_iter().for_each(|id| drop(it.begin(id)));
+    it.cluster.ids().into_iter().for_each(|id| wait_begun(&it.cluster, id));
+    // This file does not say which block it was.
+    let begin = |id| run(it.cluster.home(id), &["begin", "--state-file", "-"], &state_at(LAST));
+    assert_eq!([1, 2, 3].map(|id| begin(id).0), [3, 3, 0]);
+    let ending = it.asker.ask(&Ask::new(Kind::Precommit, LAST, [1; 32]), PATIENCE);
+    assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+}
+
+#[test]
 fn a_chain_does_not_come_back_with_its_own_export() {
     let (mut cluster, mut asker) = started(Shape::file(1));
     signs(&mut asker, 5);

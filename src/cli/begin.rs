@@ -27,7 +27,7 @@ const OTHERWISE: &str =
 /// A key that was set up with --state-later signs nothing, and dials no validator unless it was here before or a state is lost. Stop
 /// the old signer for good, copy its state only then, and run this on one cosigner. Then run `cosigner approve` on others, until as
 /// many have approved as sign together; the rest follows by itself. It also takes back a chain that was handed over: approve that on all.
-/// If a later state turns up after the chain has begun, give it to every cosigner: each raises its watermark.
+/// If another state turns up after the chain has begun, give it to every cosigner: each raises its watermark.
 ///
 /// The state is refused if the blocks of the chain have a later vote of this validator, or if it is more than 1000 blocks old, or older
 /// than all that the node has kept; --state-height, if that height has a block. The blocks are seen with --rpc, or with `rpc` in the

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{Bytes, LastSigned};
 use crate::types::{ChainId, Hrs, KeyId, MemberId};
-use crate::watermark::{Elsewhere, Mark, Record, Stored, Told, highest, is_floor};
+use crate::watermark::{Elsewhere, Mark, Record, Stored, Told, highest, is_floor, merge};
 
 /// A state without sign bytes that is so many heights above the watermark, at most, counts as one of this chain.
 const NEAR: i64 = 1000;
@@ -26,6 +26,12 @@ pub struct BeginReply {
     has_begun: bool,
     /// The last signature that it knows of.
     last_known: Option<Hrs>,
+}
+
+impl BeginReply {
+    fn stored(&self) -> Option<Stored> {
+        Stored::from_bytes(&self.signs.as_ref()?.0)
+    }
 }
 
 /// Whether the old signer of a key may go on with it: only if nobody is named here, and nothing was signed.
@@ -96,18 +102,23 @@ fn last_known(own: Option<&Record>) -> Option<Hrs> {
 pub enum LateState {
     /// The watermark covers it.
     Covered,
-    /// Another machine of the old signer has signed more than was known at the begin: the watermark rises to this (I2).
+    /// Another machine of the old signer has signed more, or something else, than was known at the begin: the watermark rises to this (I2).
     Raises(Mark),
     /// Nothing shows that it is of this chain, and a raise cannot be undone.
     Doubtful,
 }
 
+/// Whether a record permits nothing that contradicts this mark: no earlier step, and no other content at its own.
+fn covers(record: &Record, mark: &Mark) -> bool {
+    merge(Some(record), [Some(mark)], record.at()).is_none()
+}
+
 impl LateState {
-    pub fn of(chain: &ChainId, last: &LastSigned, watermark: Option<Hrs>) -> Self {
-        if watermark >= Some(last.hrs) {
+    pub fn of(chain: &ChainId, last: &LastSigned, own: &Record) -> Self {
+        let (mark, height) = (last.mark(chain), own.hrs().map_or(0, |it| it.height.get()));
+        if covers(own, &mark) {
             return Self::Covered;
         }
-        let (mark, height) = (last.mark(chain), watermark.map_or(0, |it| it.height.get()));
         let is_near = last.hrs.height.get() <= height.saturating_add(NEAR) && !is_floor(last.hrs);
         if is_near || mark.fields().is_some() { Self::Raises(mark) } else { Self::Doubtful }
     }
@@ -135,7 +146,7 @@ impl BeginReplies {
 
     /// The records of those that sign with this key.
     pub fn records(&self, chain: &ChainId, key: &KeyId) -> Vec<Told> {
-        let all = self.0.values().filter_map(|it| Stored::from_bytes(&it.signs.as_ref()?.0));
+        let all = self.0.values().filter_map(BeginReply::stored);
         all.filter(|it| it.chain == *chain && it.key == *key).map(|it| it.record.into()).collect()
     }
 
@@ -152,9 +163,13 @@ impl BeginReplies {
 
     /// Those that have begun, and would sign again what the old signer has by this state. None if one is past it: then the chain is.
     /// A height that the chain has not reached says nothing of what was signed.
-    pub fn begun_below(&self, last: Hrs) -> Vec<MemberId> {
-        let is_past = self.0.values().any(|it| it.has_begun && it.last_known > Some(last));
-        self.members(|it| it.has_begun && it.last_known < Some(last) && !is_past && !is_floor(last))
+    pub fn begun_below(&self, last: &Mark) -> Vec<MemberId> {
+        let is_past = self.0.values().any(|it| it.has_begun && it.last_known > Some(last.hrs()));
+        let is_below = |it: &BeginReply| match it.stored() {
+            Some(stored) => !covers(&stored.record, last),
+            None => it.last_known < Some(last.hrs()),
+        };
+        self.members(|it| it.has_begun && is_below(it) && !is_past && !is_floor(last.hrs()))
     }
 
     /// The last signature that one of them knows of, unless one signs: that is from before the chain came back.

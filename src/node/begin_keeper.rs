@@ -234,10 +234,11 @@ impl BeginKeeper {
         last: LastSigned,
         own: &ChainSnapshot,
     ) -> Result<ControlReply, String> {
-        let mark = match LateState::of(&chain, &last, own.watermark) {
-            LateState::Covered => return Ok(ControlReply::Changed { changed: false }),
-            LateState::Raises(mark) => mark,
-            LateState::Doubtful => {
+        let judge = |own: &ChainSnapshot| Some(LateState::of(&chain, &last, own.record.as_ref()?));
+        let mark = match judge(own) {
+            Some(LateState::Covered) => return Ok(ControlReply::Changed { changed: false }),
+            Some(LateState::Raises(mark)) => mark,
+            Some(LateState::Doubtful) | None => {
                 return Err(format!(
                     "chain {chain} has begun here already, below {}. If the old signer has signed since, stop it and all cosigners, and \
                      run `cosigner state import` or `cosigner state raise` on each",
@@ -247,7 +248,8 @@ impl BeginKeeper {
         };
         // Nobody takes it if this node is stopping, and nothing is raised then.
         let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), mark)));
-        let own = self.chains().await?.remove(&chain).filter(|it| it.watermark >= Some(last.hrs));
+        let own =
+            self.chains().await?.remove(&chain).filter(|it| judge(it) == Some(LateState::Covered));
         let own = own.ok_or("the watermark was not raised: read the log, and run this again")?;
         warn!(%chain, last = %last.hrs, "the chain had begun below a state of its old signer: the watermark is raised");
         let replies = self.ask_holders(&chain, &own).await;
@@ -268,7 +270,8 @@ impl BeginKeeper {
         let (by, needed) = (replies.in_favour(&last), needed(own));
         let others = own.holders.iter().copied().filter(|member| *member != self.me);
         let unheard = others.filter(|member| !replies.0.contains_key(member)).collect();
-        let (has_begun, below) = (replies.has_begun(needed), replies.begun_below(last.hrs));
+        let (has_begun, below) =
+            (replies.has_begun(needed), replies.begun_below(&last.mark(&chain)));
         Beginning { chain, last, by, needed, has_begun, unheard, below, is_raised: false }
     }
 

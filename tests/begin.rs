@@ -391,7 +391,7 @@ fn a_chain_does_not_come_back_with_its_own_export() {
 }
 
 #[test]
-fn a_key_that_waits_has_no_state_to_export() {
+fn a_key_that_waits_has_no_state_to_export_or_to_reset() {
     let mut it = Move::prepared(Shape::new(2, 3));
     it.cluster.terminate(1);
     let out = it.cluster.directory().join("exported.json");
@@ -402,4 +402,6 @@ fn a_key_that_waits_has_no_state_to_export() {
         assert!(code == 3 && said.contains("waits for `cosigner begin`"), "{said}");
         assert!(!out.exists());
     }
+    let (code, said) = run(it.cluster.home(1), &["state", "reset", "--chain-id", CHAIN], CHAIN);
+    assert!(code == 3 && said.contains("nothing to reset") && waits(it.cluster.home(1)), "{said}");
 }

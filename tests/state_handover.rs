@@ -241,6 +241,9 @@ fn a_node_alone_has_the_same_commands() {
     lone.told("no\n", &reset).refused(3, &["nothing was changed"]);
     let refused = lone.told("no\n", &reset);
     assert!(!refused.stderr.contains("All cosigners"), "{}", refused.stderr);
+    assert!(!refused.stderr.contains("HANDED OVER"), "{}", refused.stderr);
+    lone.state(&["export", "--disk-is-never-restored"]).done();
+    lone.told("no\n", &reset).refused(3, &["THIS CHAIN WAS HANDED OVER"]);
     lone.told("test-chain-1\n", &reset).done();
     assert!(lone.state(&["show"]).done().contains("never signed"));
     let done = lone.state(&["import", "--from", "cometbft", &exported]).done();

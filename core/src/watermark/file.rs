@@ -78,14 +78,11 @@ impl WatermarkFile {
         created.map_err(|fault| FileError::new(&path, fault))
     }
 
-    /// Forgets what was signed: replaces the record, whole or damaged, by that of a key that never
-    /// signed, without a ceiling (`state reset`). This is the only operation that lowers a
-    /// watermark, against I2. The caller guarantees that no earlier signature of the key matters
-    /// any more.
+    /// Forgets what was signed: replaces the record, whole or damaged, by that of a key that never signed, without a ceiling (`state
+    /// reset`). Nothing else lowers a watermark, against I2. The caller guarantees that no earlier signature of the key matters any more.
     ///
     /// # Errors
-    /// [`FileError`] if the file is missing, another chain's or key's, open elsewhere, or if the system
-    /// refuses.
+    /// [`FileError`] if the file is missing, another chain's or key's, open elsewhere, or if the system refuses.
     pub fn reset(
         dir: &Path,
         chain: &ChainId,

@@ -15,7 +15,8 @@ use crate::watermark::{WatermarkFile, peek};
 /// standard input; any other answer changes nothing.
 ///
 /// In a cluster: stop all cosigners, reset all of them, then start them. One that was not reset
-/// keeps its old watermark. The ceiling is removed, too.
+/// keeps its old watermark. The ceiling is removed, too, and a chain that was handed over is taken back: no other signer
+/// may have the key in the new network. A key that waits for `cosigner begin` is not reset.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -28,11 +29,26 @@ pub(in crate::cli) struct Args {
     chain_id: ChainId,
 }
 
+const TAKES_BACK: &str = "THIS CHAIN WAS HANDED OVER, and a reset takes it back. If another signer has the key, both sign in the new \
+     network: stop that one for good first.\n";
+
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, Some(&args.chain_id))?;
     let (dir, id) = (home.watermarks(), key.id());
-    let before = match peek(&dir, chain, &id) {
+    let stored = peek(&dir, chain, &id);
+    let elsewhere = match stored.as_ref().map(|it| &it.record) {
+        // I2: its old signer goes on in the new network, too.
+        Ok(record) if record.awaits_begin() => {
+            return Err(Failure::refused(format!(
+                "chain {chain}: this key waits for `cosigner begin`, and has signed nothing here: there is nothing to reset. It goes on \
+                 waiting in the new network"
+            )));
+        }
+        Ok(record) if record.elsewhere().is_some() => TAKES_BACK,
+        _ => "",
+    };
+    let before = match stored {
         Ok(stored) => words(stored.record.hrs()),
         Err(error) => error.fault.to_string(),
     };
@@ -47,7 +63,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
          After a reset this key can sign every height again, those too that it has signed before.\n\
          On a chain that goes on this is a double sign: the validator is permanently tombstoned.\n\
          Only for a test network that starts again from its first block.\n\
-         {others}\
+         {elsewhere}{others}\
          Type the chain id to go on: "
         ),
         chain.as_str(),

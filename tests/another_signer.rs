@@ -798,6 +798,30 @@ fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {
     }
 }
 
+/// Member 2 has not heard of the last signature, and the two that gave it would prove each other.
+#[test]
+fn a_disk_that_is_known_to_be_old_does_not_answer_for_a_lost_one() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    let image = disk::snapshot(&mut cluster, 1, "state", "image");
+    cluster.terminate(2);
+    signs(&mut asker, 10, 1);
+    [1, 3].into_iter().for_each(|id| cluster.terminate(id));
+    disk::put_back(&cluster, 1, &image);
+    disk::replace_machine(&cluster, 3);
+    assert_eq!(said_to(cluster.home(3), cluster.memory(3), "rejoin\n", &["rejoin"]).0, Some(0));
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    // The boot record says so at first, and the disk itself after a reboot.
+    for _ in 0..2 {
+        cluster.wait_fenced_for(1, &[3]);
+        cluster.wait_fenced_for(3, &[1]);
+        let ending = asker.ask(&Ask::new(Kind::Precommit, 10, [2; 32]), REFUSED_WITHIN);
+        assert!(!matches!(ending, Ending::Signed(_)) && cluster.fenced(3).is_some(), "{ending:?}");
+        cluster.terminate(1);
+        cluster.reboot(1);
+        cluster.start(1);
+    }
+}
+
 /// The start that finds it out begins a later incarnation itself, and a reboot empties the boot record.
 #[test]
 fn a_disk_that_another_member_has_shown_to_be_old_is_not_trusted_before_it_is_proven() {

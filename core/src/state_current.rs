@@ -73,7 +73,7 @@ pub struct MustAsk {
 }
 
 impl MustAsk {
-    /// Whether some of the own state cannot be read. The member then answers no recovery of others before its own has ended.
+    /// Whether the own state cannot be read, or is known to be old. The member then answers no recovery of others before its own has ended.
     pub const fn is_lost(self) -> bool {
         self.is_lost
     }
@@ -131,6 +131,8 @@ pub struct DiskAtStart<'a> {
     pub is_replacement: bool,
     /// Some watermark file cannot be read, perhaps of a chain that is not served.
     pub has_damaged: bool,
+    /// An earlier start has found that this disk has gone back, and no recovery has ended since.
+    pub is_refuted: bool,
     /// The tag is that of `state trust-disk`.
     pub is_vouched_for: bool,
     /// The boot in which the disk was last proven, if `disk_is_never_restored` is set and can be kept to.
@@ -146,10 +148,11 @@ impl DiskAtStart<'_> {
         if is_proven && !self.is_vouched_for {
             return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
         }
+        let has_gone_back = self.is_refuted || self.contradiction().is_some();
         Start::StateRecovery(MustAsk {
             needed: holders.answers_needed(self.is_replacement),
             // It could not tell others of a damaged file, whether it serves that chain or not.
-            is_lost: self.is_lost || self.has_damaged,
+            is_lost: self.is_lost || self.has_damaged || has_gone_back,
             is_operator_trusted: (is_proven && self.is_vouched_for) || self.is_first_of_boot(),
         })
     }

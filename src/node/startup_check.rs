@@ -106,6 +106,7 @@ impl Found {
             is_lost: lost,
             is_replacement: incarnations.lost && membership.identity.pin() != membership.name(),
             has_damaged: files.has_damaged,
+            is_refuted: incarnations.refuted,
             is_vouched_for: incarnations.trusted.is_some(),
             // Within one boot the boot record decides, so there must be a place for one.
             never_restored_since: incarnations

@@ -36,7 +36,7 @@ pub(crate) struct StateRecovery {
     /// Members whose incarnation is being written.
     storing: BTreeSet<MemberId>,
     unserved: UnservedChains,
-    /// Own state is lost and not yet restored from the others.
+    /// Own state is lost or known to be old, and not yet restored from the others.
     lost: bool,
     /// When to stop waiting for peers that have not answered.
     stop_waiting_at: Option<Instant>,
@@ -379,6 +379,7 @@ impl StateRecovery {
         if !self.lost {
             warn!("this disk has gone back in time, or a copy of this home has run since");
         }
+        self.lost = true;
         self.phase = Phase::Beginning(recovery.again());
         self.stop_waiting_at = None;
         cx.effects.push(Effect::BeginIncarnation { number });

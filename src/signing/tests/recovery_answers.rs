@@ -180,6 +180,26 @@ fn a_member_that_has_lost_its_state_answers_nobody_before_it_is_proven() {
 }
 
 #[test]
+fn a_member_that_another_has_shown_to_be_old_answers_nobody_before_it_is_proven() {
+    let mut cluster = Cluster::of_leaders(2, 3);
+    let [x, b, y] = members();
+    let old = cluster.disk(b);
+    for _ in 0..2 {
+        cluster.reboot(b);
+        cluster.join(b, &[x, y]);
+    }
+    cluster.crash(b);
+    cluster.boot(b, b, old);
+    cluster.join(b, &[x]);
+    cluster.asks(x, b, Incarnation { number: 9, id: [0; 16] });
+    assert_eq!(cluster.recovery_answers_of(b), []);
+    cluster.join(b, &[y]);
+    assert!(cluster.is_state_current(b));
+    cluster.asks(x, b, Incarnation { number: 9, id: [0; 16] });
+    assert_eq!(cluster.recovery_answers_of(b).len(), 1);
+}
+
+#[test]
 fn what_others_have_recorded_of_lives_is_taken_over() {
     let mut cluster = Cluster::of_leaders(2, 3);
     let [x, b, y] = members();

@@ -123,8 +123,8 @@ fn elsewhere(
         return Some(Elsewhere::HandedOver);
     }
     let height = |record: &Record| record.hrs().map(|hrs| hrs.height);
-    // Who has lost its state does not know that a key has begun for which another one waits.
-    if own.map_or(away.iter().any(|it| it.awaits_begin()), |own| own.elsewhere().is_some()) {
+    // Who has lost its state may have waited with those that do: a mark of another one shows no signature.
+    if own.map_or(!away.is_empty(), |own| own.elsewhere().is_some()) {
         return Some(Elsewhere::LeftOut);
     }
     // Left out by others, while enough have signed on, this one or another that serves it: whoever takes a chain away takes it out
@@ -135,8 +135,7 @@ fn elsewhere(
         own.into_iter().chain(serving.iter().copied()).any(|it| height(it) > left_out_at.flatten());
     let is_begun =
         away.iter().copied().chain(own).any(|it| it.mark().is_some_and(|it| it.fields().is_some()));
-    let is_new = !is_begun && own.is_some();
-    let go_on = !serving.is_empty() && can_sign && (has_signed || is_new);
+    let go_on = !serving.is_empty() && can_sign && (has_signed || !is_begun);
     (is_told(away.len()) && !go_on).then_some(Elsewhere::LeftOut)
 }
 
@@ -424,6 +423,9 @@ mod tests {
         // Who waits may have adopted the mark of the other.
         let adopted = [raised.clone(), record("5?|o")].map(Told::from);
         assert_eq!(merge_records(None, &adopted, threshold, NOW), Some(record("5?|o")));
+        // And the other may have been asked for more since.
+        let asked = [record("6a"), record("5a|o")].map(Told::from);
+        assert_eq!(merge_records(None, &asked, threshold, NOW), Some(record("6a|o")));
         assert_eq!(
             merge_records(Some(&raised), &told, threshold, NOW),
             None,

@@ -1,5 +1,6 @@
 //! A cluster holds a key while the old signer still signs with it, and begins when its operators have approved the last signature of
 //! that one. No height is signed by both, though all but one of a signing set are careless: they approve a stale state, or too early.
+//! Where every state recovery hears one that is not, they may also give it to their own member with `state import`.
 //!
 //! One content at each height: whatever is signed on both sides is signed twice. State recovery is one step, since the model around it
 //! has shown what its answers are worth.
@@ -28,6 +29,8 @@ pub enum Condition {
     OneWrite,
     /// Without an approval, a member follows only as many as sign.
     FollowsEnough,
+    /// Who has lost its state waits if another one does.
+    LostWaits,
     /// Who gets a share of a key that waits, waits too.
     JoinsWaiting,
 }

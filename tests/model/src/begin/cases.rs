@@ -21,6 +21,7 @@ const RESTARTS: Case = Case { name: "2-of-3, restarts", protocol: THREE };
 const LOST: Case = with("2-of-3, a state is lost", THREE, Fault::Lost);
 const REPLACED: Case = with("2-of-3, one replaced", THREE, Fault::Replaced);
 const LIES: Case = Case { name: "4-of-5, one lies, a restart", protocol: WITH_LIAR };
+const LIES_AND_LOST: Case = with("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost);
 
 /// The fault takes the place of a restart.
 const fn with(name: &'static str, cluster: Begin, fault: Fault) -> Case {
@@ -44,7 +45,7 @@ impl Cases for Begin {
             with("3-of-5, one replaced", FIVE, Fault::Replaced),
             LIES,
             with("4-of-5, one lies, a disk goes back", WITH_LIAR, Fault::Older),
-            with("4-of-5, one lies, a state is lost", WITH_LIAR, Fault::Lost),
+            LIES_AND_LOST,
             with("4-of-5, one lies, one joins", WITH_LIAR, Fault::Joins),
             with("4-of-5, one lies, one replaced", WITH_LIAR, Fault::Replaced),
         ]
@@ -53,10 +54,11 @@ impl Cases for Begin {
     fn missed() -> Vec<(Condition, Case)> {
         vec![
             (Condition::OwnOperator, RESTARTS),
-            (Condition::EnoughMembers, LOST),
-            (Condition::MarksOfSigners, LOST),
+            (Condition::EnoughMembers, LIES_AND_LOST),
+            (Condition::MarksOfSigners, LIES_AND_LOST),
             (Condition::OneWrite, RESTARTS),
             (Condition::FollowsEnough, LIES),
+            (Condition::LostWaits, LOST),
             (Condition::JoinsWaiting, REPLACED),
         ]
     }

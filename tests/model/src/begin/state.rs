@@ -94,7 +94,7 @@ fn is_left_out(own: Option<Record>, told: &[Record], t: usize, n: usize) -> bool
     if serving().count() >= followed(t, n) {
         return false;
     }
-    if own.is_some_and(|own| own.is_left_out) {
+    if own.map_or(away().count() > 0, |own| own.is_left_out) {
         return true;
     }
     let tellers = (2 * t - n).min(n - t + 1).min(told.len());

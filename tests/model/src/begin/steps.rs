@@ -13,6 +13,8 @@ pub enum Step {
     OldStops,
     Approve(usize, Height),
     Withdraw(usize),
+    /// `state import` or `state raise`, which ask nobody.
+    Import(usize),
     Begin(usize, Height),
     /// The first of two writes, without [`Condition::OneWrite`].
     StopWaiting(usize),
@@ -104,6 +106,8 @@ impl Begin {
         if member.approved.is_some() {
             return steps.push(Step::Withdraw(at));
         }
+        let is_outvoted = !self.has_liar && state.threshold <= self.size(state).div_ceil(2);
+        steps.extend((member.is_careless && is_outvoted).then_some(Step::Import(at)));
         let is_true = |height: Height| state.has_stopped && height >= state.last;
         let heights = member.mark()..=self.highest;
         let heights = heights.filter(|height| member.is_careless || is_true(*height));
@@ -146,8 +150,10 @@ impl Begin {
 
     fn recoveries(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
         let (t, n) = (state.threshold, self.size(state));
+        let new = Record { is_left_out: false, ..Record::WAITING };
+        let own = state.members[at].record.or((!self.keeps(Condition::LostWaits)).then_some(new));
         for told in self.told(state.others(at), n - n / 2) {
-            push_new(steps, Step::Recover(at, merge(state.members[at].record, &told, t, n)));
+            push_new(steps, Step::Recover(at, merge(own, &told, t, n)));
         }
     }
 
@@ -237,7 +243,9 @@ impl State {
                 members[at].record = members[at].record.map(|it| signing(it.raised(height)));
                 members[at].approved = None;
             }
-            Step::StopWaiting(at) => members[at].record = members[at].record.map(signing),
+            Step::StopWaiting(at) | Step::Import(at) => {
+                members[at].record = members[at].record.map(signing);
+            }
             Step::Follow(at, record) | Step::Recover(at, record) => {
                 let member = &mut members[at];
                 (member.record, member.is_proven) = (Some(record), true);
@@ -306,6 +314,7 @@ impl fmt::Display for Step {
                 write!(f, "the operator of member {at} approves height {height}")
             }
             Self::Withdraw(at) => write!(f, "the operator of member {at} withdraws"),
+            Self::Import(at) => write!(f, "the operator of member {at} imports a stale state"),
             Self::Begin(at, height) => write!(f, "member {at} begins above height {height}"),
             Self::StopWaiting(at) => write!(f, "member {at} writes that it waits no more"),
             Self::Follow(at, record) => write!(f, "member {at} follows the others: {record}"),

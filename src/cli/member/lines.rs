@@ -72,8 +72,11 @@ pub(in crate::cli) fn read_lines(text: &str) -> Result<Vec<MemberLine>, Failure>
 }
 
 fn not_a_line(word: &str) -> Failure {
+    // The file may be that of a key.
+    let may_be_secret = word.len() >= 32 && !word.contains(['.', ':']);
+    let word = if may_be_secret { "a long word".to_owned() } else { format!("{word:?}") };
     Failure::usage(format!(
-        "{word:?} is not an address: the line of a member is HOST:PORT sha256:…, as `cosigner member new` prints it"
+        "{word} is not an address: the line of a member is HOST:PORT sha256:…, as `cosigner member new` prints it"
     ))
 }
 
@@ -120,6 +123,7 @@ mod tests {
             ("10.0.0.1:2222".to_owned(), "is not followed by a certificate"),
             (format!("{a} 10.0.0.1:2222"), "is not an address"),
             (format!("Ann: 10.0.0.1:2222 {a}"), "\"Ann\" is not an address"),
+            ("QUJD".repeat(11), "a long word is not an address"),
             (format!("0.0.0.0:2222 {a}"), "is not an address"),
             (format!("10.0.0.1:2222 10.0.0.2:2222 {a}"), "10.0.0.1:2222 is not followed"),
             (format!("10.0.0.1:2222 {}", a.strip_suffix("aa").unwrap()), "64 hex digits"),

@@ -27,7 +27,7 @@ Examples:
   cosigner approve --withdraw
 
 Exit codes: 0 approved; 1 no node runs; 2 there is nothing to approve, or it does not fit; 3 a number is wrong, or you said no.
-With --withdraw: 3 if the old signer of a chain that waits here, or was approved here, must not be started again.")]
+With --withdraw: 3 if a move cannot be broken off. 0 is no permission to start an old signer: only the line of its chain is.")]
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     answers: Answers,

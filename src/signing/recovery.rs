@@ -82,6 +82,11 @@ struct PendingAnswer {
     until: Vec<(ChainId, Hrs)>,
 }
 
+/// A disk gives each number once. So it has gone back in time, or was copied, if two incarnations have the same.
+fn are_twins(one: Incarnation, other: Incarnation) -> bool {
+    one.number == other.number && one != other
+}
+
 impl StateRecovery {
     pub(crate) fn new(options: &mut EngineOptions, now: Instant) -> Self {
         let signed_incarnation = options.signed_incarnation.clone();
@@ -234,7 +239,8 @@ impl StateRecovery {
             return cx.coordinator.member_begun(member, incarnation);
         }
         let own = self.signed_incarnation.incarnation();
-        if incarnation <= own {
+        let is_forgotten = matches!(self.phase, Phase::Asking(_)) && are_twins(incarnation, own);
+        if incarnation <= own && !is_forgotten {
             return;
         }
         match self.phase {
@@ -500,6 +506,11 @@ impl StateRecovery {
         {
             let body = RecoveryBody::Refused(known.clone());
             return cx.send_on(link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
+        }
+        // No refusal: a member of 0.2.0 or before would wait for ever.
+        let twin = cx.incarnations.get(&peer).filter(|it| are_twins(it.incarnation(), asked));
+        if let Some(twin) = twin.cloned() {
+            cx.send_on(link, Message::Superseded(twin));
         }
         cx.record_incarnation(signed.clone());
         cx.coordinator.member_present(peer, asked, false);

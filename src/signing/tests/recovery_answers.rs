@@ -199,6 +199,20 @@ fn a_member_that_another_has_shown_to_be_old_answers_nobody_before_it_is_proven(
     assert_eq!(cluster.recovery_answers_of(b).len(), 1);
 }
 
+/// Which of the two is the higher one is chance.
+#[test]
+fn a_disk_that_has_forgotten_one_incarnation_is_shown_to_be_old() {
+    for id in [[0; 16], [255; 16]] {
+        let mut cluster = Cluster::of_leaders(2, 3);
+        let [x, b, _] = members();
+        cluster.reboot(b);
+        let number = cluster.incarnation_of(b).number;
+        cluster.asks(b, x, Incarnation { number, id });
+        cluster.join(b, &[x]);
+        assert_eq!(cluster.incarnation_of(b).number, number + 1);
+    }
+}
+
 #[test]
 fn what_others_have_recorded_of_lives_is_taken_over() {
     let mut cluster = Cluster::of_leaders(2, 3);

@@ -197,5 +197,5 @@ fn no_walk_of_three_members_with_shares_signs_two_contents() {
 
 #[test]
 fn no_walk_of_five_members_signs_two_contents() {
-    walk(|| Cluster::whole_of_leaders(5), 0..30, 2000);
+    walk(|| Cluster::whole_of_leaders(5), 0..30, 2500);
 }

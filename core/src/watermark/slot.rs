@@ -48,7 +48,7 @@ const NEVER_SIGNED: u8 = 0;
 const BYTES_UNKNOWN: u8 = 1;
 const SIGNED: u8 = 2;
 
-/// The bits of the credit that say so: no credit is that large.
+/// The bits of the credit that say so, beside a ceiling of 1. Beside another one they are credit: the settings allow that much.
 const HANDED_OVER: u64 = 1 << 63;
 const LEFT_OUT: u64 = 1 << 62;
 
@@ -130,9 +130,9 @@ pub(super) fn decode(slot: &[u8]) -> Result<Stored, Unreadable> {
 /// The ceiling of a record, and whether another signer may have signed since.
 fn with_limits(record: Record, ceiling: Option<Height>) -> Record {
     let credit = record.credit();
-    let elsewhere = match credit & (HANDED_OVER | LEFT_OUT) {
-        HANDED_OVER => Elsewhere::HandedOver,
-        LEFT_OUT => Elsewhere::LeftOut,
+    let elsewhere = match (credit & (HANDED_OVER | LEFT_OUT), ceiling) {
+        (HANDED_OVER, Some(Height::FIRST)) => Elsewhere::HandedOver,
+        (LEFT_OUT, Some(Height::FIRST)) => Elsewhere::LeftOut,
         _ => return record.with_ceiling(ceiling),
     };
     let set = i64::try_from(credit & !(HANDED_OVER | LEFT_OUT)).ok().filter(|height| *height > 0);
@@ -166,10 +166,11 @@ fn body(stored: &Stored) -> Result<Vec<u8>, Fault> {
     body.extend(round.to_be_bytes());
     body.extend(height.to_be_bytes());
     body.extend(record.at().0.to_be_bytes());
-    let set_ceiling = record.set_ceiling().map_or(0, Height::get);
+    let set_ceiling =
+        record.set_ceiling().map_or(0, |it| it.get().unsigned_abs().min(LEFT_OUT - 1));
     let credit = match record.elsewhere() {
-        Some(Elsewhere::HandedOver) => HANDED_OVER | set_ceiling.unsigned_abs(),
-        Some(Elsewhere::LeftOut) => LEFT_OUT | set_ceiling.unsigned_abs(),
+        Some(Elsewhere::HandedOver) => HANDED_OVER | set_ceiling,
+        Some(Elsewhere::LeftOut) => LEFT_OUT | set_ceiling,
         None => record.credit(),
     };
     body.extend(credit.to_be_bytes());

@@ -3,7 +3,7 @@
 use sha2::{Digest as _, Sha256};
 
 use super::slot::{SLOT_BYTES, Stored, Unreadable, decode, encode};
-use super::{Fault, Mark, Record};
+use super::{Elsewhere, Fault, Mark, Record};
 use crate::privval::{BlockId, Fields, Proposal, Vote, VoteKind, sign_bytes};
 use crate::types::{ChainId, Height, KeyId, Round, Timestamp, UnixMillis};
 
@@ -48,6 +48,17 @@ fn assert_golden(stored: &Stored, golden: &[u8]) {
     assert_eq!(hex::encode(&slot[..512]), hex::encode(&golden[..512]));
     assert_eq!(slot[512..], golden[512..]);
     assert_eq!(decode(golden).as_ref(), Ok(stored));
+}
+
+#[test]
+fn the_largest_credit_and_ceiling_are_not_taken_for_a_handover_nor_hide_one() {
+    let read = |record| decode(&encode(&Stored { record, ..signed() }).unwrap()).unwrap().record;
+    let rich = Record::from_parts(Some(Mark::signed(precommit())), AT, i64::MAX.unsigned_abs());
+    assert_eq!(read(rich.clone()), rich);
+    for elsewhere in [Elsewhere::HandedOver, Elsewhere::LeftOut].map(Some) {
+        let limited = rich.clone().with_ceiling(Height::new(i64::MAX).ok());
+        assert_eq!(read(limited.with_elsewhere(elsewhere)).elsewhere(), elsewhere);
+    }
 }
 
 #[test]

@@ -318,6 +318,8 @@ fn two_homes_on_each_others_machines_are_named() {
         );
     }
     swap(&mut day);
+    // Member 3 refuses a vote that comes before the two are back.
+    day.cluster.wait_all_ready();
     day.is_well();
 }
 

@@ -37,7 +37,7 @@ use crate::signing::task::{Done, Task};
 use crate::signing::verified;
 use crate::signing::whole_keys::WholeKeys;
 use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
-use crate::watermark::Record;
+use crate::watermark::{Mark, Record};
 use context::Peer;
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{
@@ -213,21 +213,14 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.set_generations(&key, others, unsettled);
             }
             Input::TakeOver { chain, records, lowest } => {
-                let record = cx.participant.take_over(&chain, records, lowest, wall);
-                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
+                cx.change_record(chain, |own, chain| own.take_over(chain, records, lowest, wall));
             }
             Input::Begin(chain, last, told) => {
-                let record = cx.participant.begin(&chain, last, &told, wall);
-                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
+                cx.change_record(chain, |own, chain| own.begin(chain, last, &told, wall));
             }
-            Input::Raise(chain, last) => {
-                let record =
-                    cx.participant.take_over(&chain, vec![Record::at_mark(last, wall)], 0, wall);
-                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
-            }
+            Input::Raise(chain, last) => self.raise(chain, last),
             Input::Follow(chain, told) => {
-                let record = cx.participant.follow(&chain, &told, wall);
-                cx.effects.extend(record.map(|record| Effect::Write { chain, record }));
+                cx.change_record(chain, |own, chain| own.follow(chain, &told, wall));
             }
             Input::Unserved(key, record) => self.recovery.hold_unserved(key, record),
             Input::Misfit { chain, why } => cx.misfits.set(chain, why, now),
@@ -237,6 +230,13 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Timer => self.timer(),
         }
         self.run_actions();
+    }
+
+    /// Merges a mark into the record of a chain, as if another holder had told it.
+    fn raise(&mut self, chain: ChainId, last: Mark) {
+        let wall = self.cx.wall;
+        let records = vec![Record::at_mark(last, wall)];
+        self.cx.change_record(chain, |own, chain| own.take_over(chain, records, 0, wall));
     }
 
     /// The effects to carry out, in order. Messages come before the writes of this node.

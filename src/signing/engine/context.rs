@@ -217,6 +217,16 @@ impl Context {
         }
     }
 
+    /// Has the participant change the record of a chain, and writes what it returns.
+    pub(super) fn change_record(
+        &mut self,
+        chain: ChainId,
+        change: impl FnOnce(&mut Participant, &ChainId) -> Option<Record>,
+    ) {
+        let record = change(&mut self.participant, &chain);
+        self.effects.extend(record.map(|record| Effect::Write { chain, record }));
+    }
+
     // ---- reports --------------------------------------------------------------------------------
 
     pub(super) fn report(&self, chain: ChainId, key: KeyId) -> Report {

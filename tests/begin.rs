@@ -366,6 +366,23 @@ fn a_later_state_raises_a_chain_that_has_begun_and_names_who_is_still_below() {
 }
 
 #[test]
+fn a_late_state_is_not_confirmed_before_the_file_has_it() {
+    let it = Move::prepared(Shape::file(1));
+    let begin =
+        |height| run(it.cluster.home(1), &["begin", "--state-file", "-"], &state_at(height));
+    assert_eq!(begin(LAST - 3).0, 0);
+    wait_begun(&it.cluster, 1);
+    // No write of the process reaches the file of this name any more.
+    let (file, copy) =
+        (disk::watermark_file(it.cluster.home(1)), it.cluster.directory().join("copy"));
+    fs::copy(&file, &copy).and_then(|_| fs::rename(&copy, &file)).unwrap();
+    for _ in 0..2 {
+        let (code, said) = begin(LAST);
+        assert!(code != 0 && said.contains("is NOT on the disk"), "{said}");
+    }
+}
+
+#[test]
 fn a_late_state_with_another_block_leaves_none_to_sign_at_its_step() {
     let mut it = Move::prepared(Shape::new(2, 3));
     [1, 2].into_iter().for_each(|id| drop(it.begin(id)));

@@ -2,6 +2,7 @@
 //! [`ApprovedStates`] decides.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,16 +10,20 @@ use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Mutex, Notify, watch};
+use tokio::task::spawn_blocking;
+use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
 use super::control_socket::ControlReply;
 use super::event::Event;
 use super::share_calls::{self, OtherMembers};
 use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState, WayBack};
+use crate::fs::sync;
 use crate::history::History;
+use crate::home::Home;
 use crate::signing::{ChainSnapshot, Input, Starting};
 use crate::types::{ChainId, KeyId, MemberId, Threshold};
-use crate::watermark::Record;
+use crate::watermark::{Record, file_name, peek};
 
 /// How often the others are asked while a chain waits.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
@@ -28,6 +33,10 @@ const ANSWER: Duration = Duration::from_secs(1);
 
 /// How long the validators are kept waiting for members that have not followed yet. Such a one refuses every vote while it leads.
 const FOLLOWING: Duration = Duration::from_secs(3);
+
+/// How long a watermark may take to be written, and how often its file is read meanwhile.
+const WRITING: Duration = Duration::from_secs(5);
+const LOOK_AT_THE_FILE: Duration = Duration::from_millis(10);
 
 /// What an operator asks of his own node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -82,6 +91,8 @@ pub(super) enum BeginCall {
 pub(super) struct BeginKeeper {
     me: MemberId,
     keys: BTreeMap<ChainId, KeyId>,
+    /// The directory of their files.
+    watermarks: PathBuf,
     events: UnboundedSender<Event>,
     history: History,
     /// `None` for a node alone.
@@ -104,6 +115,7 @@ fn needed(chain: &ChainSnapshot) -> u16 {
 impl BeginKeeper {
     pub(super) fn start<'s>(
         me: MemberId,
+        home: &Home,
         chains: impl Iterator<Item = &'s Starting> + Clone,
         events: &UnboundedSender<Event>,
         history: &History,
@@ -118,6 +130,7 @@ impl BeginKeeper {
         let keeper = Arc::new(Self {
             me,
             keys: chains.map(|it| (it.key.chain.clone(), it.key.id)).collect(),
+            watermarks: home.watermarks(),
             events: events.clone(),
             history: history.clone(),
             others,
@@ -133,7 +146,7 @@ impl BeginKeeper {
         let mut begun_at = BTreeMap::new();
         loop {
             let Ok(chains) = self.chains().await else {
-                tokio::time::sleep(LOOK_AGAIN).await;
+                sleep(LOOK_AGAIN).await;
                 continue;
             };
             for (chain, own) in &chains {
@@ -154,7 +167,7 @@ impl BeginKeeper {
             let is_open = chains.values().any(waits) || !self.not_dialled.borrow().is_empty();
             tokio::select! {
                 () = self.has_approval.notified() => {}
-                () = tokio::time::sleep(LOOK_AGAIN), if is_open => {}
+                () = sleep(LOOK_AGAIN), if is_open => {}
             }
         }
     }
@@ -234,10 +247,13 @@ impl BeginKeeper {
         last: LastSigned,
         own: &ChainSnapshot,
     ) -> Result<ControlReply, String> {
-        let judge = |own: &ChainSnapshot| Some(LateState::of(&chain, &last, own.record.as_ref()?));
-        let mark = match judge(own) {
-            Some(LateState::Covered) => return Ok(ControlReply::Changed { changed: false }),
-            Some(LateState::Raises(mark)) => mark,
+        let is_raised = match own.record.as_ref().map(|own| LateState::of(&chain, &last, own)) {
+            Some(LateState::Covered) => false,
+            Some(LateState::Raises(mark)) => {
+                // Nobody takes it if this node is stopping, and nothing is written then.
+                let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), mark)));
+                true
+            }
             Some(LateState::Doubtful) | None => {
                 return Err(format!(
                     "chain {chain} has begun here already, below {}. If the old signer has signed since, stop it and all cosigners, and \
@@ -246,17 +262,44 @@ impl BeginKeeper {
                 ));
             }
         };
-        // Nobody takes it if this node is stopping, and nothing is raised then.
-        let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), mark)));
-        let own =
-            self.chains().await?.remove(&chain).filter(|it| judge(it) == Some(LateState::Covered));
-        let own = own.ok_or("the watermark was not raised: read the log, and run this again")?;
+        self.written(&chain, &last).await?;
+        if !is_raised {
+            return Ok(ControlReply::Changed { changed: false });
+        }
         warn!(%chain, last = %last.hrs, "the chain had begun below a state of its old signer: the watermark is raised");
-        let replies = self.ask_holders(&chain, &own).await;
+        let replies = self.ask_holders(&chain, own).await;
         Ok(ControlReply::Beginning(Beginning {
-            is_raised: true,
-            ..self.beginning(chain, last, &own, &replies)
+            is_raised,
+            ..self.beginning(chain, last, own, &replies)
         }))
+    }
+
+    /// Waits until the watermark file covers a state, durably: what the engine has agreed to ends with this process (I2).
+    async fn written(&self, chain: &ChainId, last: &LastSigned) -> Result<(), String> {
+        let look = async || {
+            let (dir, key) = (self.watermarks.clone(), *self.keys.get(chain)?);
+            let (chain, last) = (chain.clone(), last.clone());
+            let synced = spawn_blocking(move || {
+                let record = peek(&dir, &chain, &key).ok()?.record;
+                (LateState::of(&chain, &last, &record) == LateState::Covered).then_some(())?;
+                sync(&dir.join(file_name(&chain, &key))).ok()
+            });
+            synced.await.ok()?
+        };
+        let is_there = timeout(WRITING, async {
+            while look().await.is_none() {
+                sleep(LOOK_AT_THE_FILE).await;
+            }
+        });
+        // What a failed write has left may be read, and yet be on no disk.
+        if is_there.await.is_ok() && self.chains().await?.get(chain).is_some_and(|it| !it.stopped) {
+            return Ok(());
+        }
+        Err(format!(
+            "{} is NOT on the disk of this cosigner, which would forget it. Keep the validator's node stopped, repair the disk or make \
+             room on it, restart the cosigner, and give this state again",
+            last.hrs
+        ))
     }
 
     /// How far the others are with this state.

@@ -470,7 +470,7 @@ impl Place {
     ) -> Result<Keepers, NodeError> {
         let (me, chains) = (self.options.me, parts.starting.iter().map(|(chain, _)| chain));
         let Some(member) = &mut self.member else {
-            let begins = BeginKeeper::start(me, chains, events, &parts.history, None);
+            let begins = BeginKeeper::start(me, home, chains, events, &parts.history, None);
             return Ok(Keepers::alone(begins, Reloader::new(origin, None)));
         };
         let setup = &member.network.setup;
@@ -496,7 +496,8 @@ impl Place {
         let running = RunningHome { home: home.clone(), cipher: member.shares.cipher.clone() };
         let vault = HomeVault::new(running, me, dialects.collect(), events.clone());
         let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
-        let begins = BeginKeeper::start(me, chains, events, &parts.history, Some(others.clone()));
+        let begins =
+            BeginKeeper::start(me, home, chains, events, &parts.history, Some(others.clone()));
         let members = Members { me, list: member.cluster.clone(), others: others.clone() };
         let reloader = Reloader::new(origin, Some(members));
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));

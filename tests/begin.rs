@@ -365,6 +365,20 @@ fn a_later_state_raises_a_chain_that_has_begun_and_names_who_is_still_below() {
     }
 }
 
+/// Each command waits a second for the member that hangs, and the chain begins meanwhile.
+#[test]
+fn a_later_state_counts_while_the_chain_is_just_beginning() {
+    let mut it = Move::prepared(Shape::file(3));
+    it.cluster.stop(3);
+    let homes = [1, 2].map(|id| it.cluster.home(id));
+    for height in [LAST - 3, LAST] {
+        let begin = move |home| run(home, &["begin", "--state-file", "-"], &state_at(height));
+        std::thread::scope(|both| drop(homes.map(|home| both.spawn(move || begin(home)))));
+    }
+    let have_both = || homes.iter().all(|home| disk::watermark(home) == (LAST, 0, 3));
+    wait::until(PATIENCE, || it.cluster.log(1), have_both);
+}
+
 #[test]
 fn a_late_state_is_not_confirmed_before_the_file_has_it() {
     let it = Move::prepared(Shape::file(1));

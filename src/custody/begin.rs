@@ -243,9 +243,13 @@ impl ApprovedStates {
         self.0.get(chain).filter(|it| !it.is_used).map(|it| &it.last)
     }
 
-    /// The chain does not wait here any more.
-    pub fn note_begun(&mut self, chain: &ChainId) {
+    /// The chain does not wait here any more. Returns once the mark that was approved: a member that has followed others may be
+    /// below it (I2).
+    #[must_use]
+    pub fn note_begun(&mut self, chain: &ChainId) -> Option<Mark> {
+        let approved = self.unused(chain).map(|last| last.mark(chain));
         self.0.entry(chain.clone()).and_modify(|it| it.is_used = true);
+        approved
     }
 
     /// What this member tells another. `is_able`: nothing but its record could keep it from signing.
@@ -324,6 +328,14 @@ mod tests {
         assert_eq!(approve(3, replies([up_to(3)])), Err(NotTheLast::ApprovedHere(later)));
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(3)]), 2).is_some());
         assert!(states.agreed(&chain(), &replies([up_to(7), up_to(8)]), 2).is_none());
+    }
+
+    #[test]
+    fn an_approval_still_counts_when_the_chain_has_begun_without_it() {
+        let mut states = ApprovedStates::default();
+        states.approve(&chain(), up_to(7), None, &replies([])).unwrap();
+        assert_eq!(states.note_begun(&chain()), Some(up_to(7).mark(&chain())));
+        assert_eq!(states.note_begun(&chain()), None);
     }
 
     #[test]

@@ -154,7 +154,9 @@ impl BeginKeeper {
                     self.look(chain, own).await;
                     continue;
                 }
-                self.approved.lock().await.note_begun(chain);
+                if let Some(last) = self.approved.lock().await.note_begun(chain) {
+                    let _ = self.events.send(Event::Input(Input::Raise(chain.clone(), last)));
+                }
                 if self.not_dialled.borrow().contains(chain) {
                     let since = *begun_at.entry(chain.clone()).or_insert_with(Instant::now);
                     let have_all = self.ask_holders(chain, own).await.do_all_sign();
@@ -214,12 +216,15 @@ impl BeginKeeper {
     }
 
     async fn approve(&self, chain: ChainId, last: LastSigned) -> Result<ControlReply, String> {
-        let own = self.chains().await?.remove(&chain);
-        let own = own.ok_or_else(|| format!("this node does not serve chain {chain}"))?;
+        let (replies, given) =
+            (self.ask_holders(&chain, &self.chain(&chain).await?).await, last.hrs);
+        // It may have begun while the others were asked. Under this lock it does not.
+        let mut approved = self.approved.lock().await;
+        let own = self.chain(&chain).await?;
         if !waits(&own) {
-            return self.raise(chain, last, &own).await;
+            drop(approved);
+            return self.raise(chain, last, &own, &replies).await;
         }
-        let (replies, given) = (self.ask_holders(&chain, &own).await, last.hrs);
         let has_begun = replies.has_begun(needed(&own));
         // The node that has shown these blocks may be the old signer, and has stopped with it.
         let seen = self.history.blocks(&chain).last_vote().filter(|_| !has_begun);
@@ -229,9 +234,9 @@ impl BeginKeeper {
                  good, and copy its state again"
             ));
         }
-        let approved =
-            self.approved.lock().await.approve(&chain, last, own.record.as_ref(), &replies);
-        let last = approved.map_err(|later| format!("{given} is not approved: {later}"))?;
+        let last = approved
+            .approve(&chain, last, own.record.as_ref(), &replies)
+            .map_err(|later| format!("{given} is not approved: {later}"))?;
         info!(%chain, last = %last.hrs, "the state of the old signer is approved");
         self.has_approval.notify_one();
         let mut beginning = self.beginning(chain, last, &own, &replies);
@@ -246,6 +251,7 @@ impl BeginKeeper {
         chain: ChainId,
         last: LastSigned,
         own: &ChainSnapshot,
+        replies: &BeginReplies,
     ) -> Result<ControlReply, String> {
         let is_raised = match own.record.as_ref().map(|own| LateState::of(&chain, &last, own)) {
             Some(LateState::Covered) => false,
@@ -267,10 +273,9 @@ impl BeginKeeper {
             return Ok(ControlReply::Changed { changed: false });
         }
         warn!(%chain, last = %last.hrs, "the chain had begun below a state of its old signer: the watermark is raised");
-        let replies = self.ask_holders(&chain, own).await;
         Ok(ControlReply::Beginning(Beginning {
             is_raised,
-            ..self.beginning(chain, last, own, &replies)
+            ..self.beginning(chain, last, own, replies)
         }))
     }
 
@@ -292,7 +297,7 @@ impl BeginKeeper {
             }
         });
         // What a failed write has left may be read, and yet be on no disk.
-        if is_there.await.is_ok() && self.chains().await?.get(chain).is_some_and(|it| !it.stopped) {
+        if is_there.await.is_ok() && !self.chain(chain).await?.stopped {
             return Ok(());
         }
         Err(format!(
@@ -342,6 +347,11 @@ impl BeginKeeper {
         replies.0.extend(own_reply.map(|reply| (self.me, reply)));
         let holders = own.into_iter().flat_map(|own| own.holders.iter().copied());
         replies.way_back(&holders.chain([self.me]).collect())
+    }
+
+    async fn chain(&self, chain: &ChainId) -> Result<ChainSnapshot, String> {
+        let own = self.chains().await?.remove(chain);
+        own.ok_or_else(|| format!("this node does not serve chain {chain}"))
     }
 
     /// The chains of this node, if its disk is proven to be current (I8).

@@ -159,7 +159,9 @@ impl World {
     }
 
     fn note_begun(&mut self, pid: Pid) {
-        self.processes.get_mut(&pid).unwrap().approved.note_begun(chain());
+        if let Some(last) = self.processes.get_mut(&pid).unwrap().approved.note_begun(chain()) {
+            self.input(pid, Input::Raise(chain().clone(), last));
+        }
         let is_first = !std::mem::replace(&mut self.old_signer.has_key_begun, true);
         self.figures.begun_keys += u64::from(is_first && self.has(Trouble::OldSigner));
     }

@@ -360,6 +360,7 @@ fn a_later_state_raises_a_chain_that_has_begun_and_names_who_is_still_below() {
             let (code, said) = begin(id, &state_at(LAST));
             assert!(said.contains("had begun below this state"), "{said}");
             assert_eq!(code == 3 && said.contains("3 can still sign"), id < members, "{said}");
+            assert_eq!(begin(id, &state_at(LAST)).0, code, "the same once more");
         }
         it.assert_begun();
     }

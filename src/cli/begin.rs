@@ -226,7 +226,7 @@ fn approve(
     let ControlReply::Beginning(beginning) = ask(home, &request)? else {
         return print("the chain has begun here already\n").map(|()| Vec::new());
     };
-    if beginning.is_raised || !beginning.below.is_empty() {
+    if beginning.is_late() {
         return came_late(beginning).map(|()| Vec::new());
     }
     let Beginning { chain, by, needed, unheard, .. } = beginning;

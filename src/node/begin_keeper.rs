@@ -69,6 +69,13 @@ pub struct Beginning {
     pub is_raised: bool,
 }
 
+impl Beginning {
+    /// Whether some member had begun below this state.
+    pub const fn is_late(&self) -> bool {
+        self.is_raised || !self.below.is_empty()
+    }
+}
+
 /// What a withdrawal has come to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -269,14 +276,14 @@ impl BeginKeeper {
             }
         };
         self.written(&chain, &last).await?;
-        if !is_raised {
-            return Ok(ControlReply::Changed { changed: false });
+        if is_raised {
+            warn!(%chain, last = %last.hrs, "the chain had begun below a state of its old signer: the watermark is raised");
         }
-        warn!(%chain, last = %last.hrs, "the chain had begun below a state of its old signer: the watermark is raised");
-        Ok(ControlReply::Beginning(Beginning {
-            is_raised,
-            ..self.beginning(chain, last, own, replies)
-        }))
+        let beginning = Beginning { is_raised, ..self.beginning(chain, last, own, replies) };
+        Ok(match beginning.is_late() {
+            true => ControlReply::Beginning(beginning),
+            false => ControlReply::Changed { changed: false },
+        })
     }
 
     /// Waits until the watermark file covers a state, durably: what the engine has agreed to ends with this process (I2).

@@ -581,6 +581,27 @@ fn a_boot_record_that_a_new_state_does_not_know_of_proves_no_image() {
 }
 
 #[test]
+fn a_boot_record_in_a_place_of_the_settings_proves_no_image_after_an_older_one_has_run() {
+    let mut cluster = Cluster::new(Shape::new(2, 3));
+    let (home, memory) = (cluster.home(1).to_owned(), cluster.memory(1).display().to_string());
+    start(&mut cluster, &[1, 2, 3]);
+    let [older, newer] = ["older", "newer"].map(|name| cluster.directory().join(name));
+    cluster.terminate(1);
+    disk::copy(&home, &older);
+    let chosen = cluster.memory_of_another_machine().display().to_string();
+    crate::findings::edit(&cluster, 1, |text| text.replace(&memory, &chosen));
+    start(&mut cluster, &[1]);
+    cluster.terminate(1);
+    disk::copy(&home, &newer);
+    disk::copy(&older, &home);
+    start(&mut cluster, &[1]);
+    stop_all(&mut cluster);
+    disk::copy(&newer, &home);
+    let (code, said) = state(&cluster, 1, &["export"]);
+    assert!(code == Some(3) && said.contains("would sign them again"), "{said}");
+}
+
+#[test]
 fn a_member_whose_settings_are_empty_hands_nothing_over() {
     let mut cluster = Cluster::new(Shape::new(2, 3));
     fs::write(cluster.home(1).join("cosigner.toml"), "").unwrap();

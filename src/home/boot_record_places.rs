@@ -5,16 +5,20 @@ use std::ffi::OsString;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::ffi::{OsStrExt as _, OsStringExt as _};
-use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 
 use rustix::process::geteuid;
+use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
 use super::directory::Home;
 
 /// Where the last start had it, in `state/`: commands, and starts by hand, have another environment than a service.
 const NOTE: &str = "witness_dir";
+
+/// In a usual place for boot records: a link to each other place that a member has had in this boot.
+const LINKS: &str = "places";
 
 /// Where logind makes the directories of login sessions.
 const LOGINS: &str = "/run/user";
@@ -58,12 +62,22 @@ impl BootRecordPlaces {
     /// These, and where another start by this user would have had its own: an old disk may have another note, and a new state has
     /// none.
     pub fn all_of_this_user(&self) -> BTreeSet<PathBuf> {
-        let user = geteuid().as_raw();
-        let mut all: BTreeSet<PathBuf> = self.all().map(Path::to_owned).collect();
-        all.extend(of_login());
-        all.extend(runtime_directories(Path::new("/run"), user));
-        all.extend([Path::new(LOGINS).join(format!("{user}/cosigner")), shared_memory_of(user)]);
-        all
+        let usual = usual_places();
+        let linked: Vec<PathBuf> = usual.iter().flat_map(|dir| linked_from(dir)).collect();
+        self.all().map(Path::to_owned).chain(usual).chain(linked).collect()
+    }
+
+    /// Links an unusual place from a usual one, in memory. A disk from before it was chosen does not name it, and its start would
+    /// leave a boot record there that goes on proving a later image.
+    pub fn link_present(&self) {
+        let Some(dir) = self.present.as_ref().filter(|dir| !usual_places().contains(*dir)) else {
+            return;
+        };
+        let login = of_login().filter(|dir| !is_hidden_from_services(dir));
+        let linked = login.or_else(own_memory).ok_or_else(|| io::ErrorKind::NotFound.into());
+        if let Err(why) = linked.and_then(|usual| link(&usual, dir)) {
+            warn!(%why, "a start from an older disk will not find this witness: reboot the machine before you restore one");
+        }
     }
 
     /// Both, the earlier one first.
@@ -91,6 +105,30 @@ impl BootRecordPlaces {
             self.note(home);
         }
     }
+}
+
+/// Where a start by this user has its boot record, unless it is told otherwise.
+fn usual_places() -> BTreeSet<PathBuf> {
+    let user = geteuid().as_raw();
+    let own = [Path::new(LOGINS).join(format!("{user}/cosigner")), shared_memory_of(user)];
+    own.into_iter().chain(of_login()).chain(runtime_directories(Path::new("/run"), user)).collect()
+}
+
+fn link(usual: &Path, dir: &Path) -> io::Result<()> {
+    let (links, dir) = (usual.join(LINKS), std::path::absolute(dir)?);
+    DirBuilder::new().recursive(true).mode(0o700).create(&links)?;
+    let name = hex::encode(Sha256::digest(dir.as_os_str().as_bytes()));
+    match symlink(&dir, links.join(name)) {
+        Err(why) if why.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        linked => linked,
+    }
+}
+
+/// Only by links of this user: another one may have made the directory.
+fn linked_from(usual: &Path) -> Vec<PathBuf> {
+    let links = fs::read_dir(usual.join(LINKS)).into_iter().flatten().flatten();
+    let own = links.filter(|it| it.metadata().is_ok_and(|it| it.uid() == geteuid().as_raw()));
+    own.filter_map(|it| fs::read_link(it.path()).ok()).collect()
 }
 
 fn variable(name: &str) -> Option<OsString> {

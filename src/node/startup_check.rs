@@ -169,11 +169,12 @@ impl Found {
 }
 
 /// Invalidates this member's boot records in places that its state does not name, as after `state rejoin`. They miss everything from
-/// now on, and would prove an image from the start that wrote them (I8).
+/// now on, and would prove an image from the start that wrote them (I8). Later starts can do the same with that of this one.
 pub(super) fn disown_forgotten_boot_records(
     places: &BootRecordPlaces,
     membership: &Membership,
 ) -> Result<(), NodeError> {
+    places.link_present();
     let owner = membership.name().0;
     for dir in places.all_of_this_user() {
         if BootRecord::is_in(&dir, &owner) && !places.contains(&dir) {

@@ -56,7 +56,7 @@ impl<'h> RunningMember<'h> {
         let is_to_wait = key.first.is_some_and(Record::awaits_begin);
         let after_failure = match is_to_wait && !self.may_sign(key) {
             true => {
-                "The cosigners sign nothing with this key before `cosigner begin`; run the same command again when that is solved"
+                "Unless an earlier run has given it a state, the cosigners sign nothing with this key before `cosigner begin`; run the same command again when that is solved"
             }
             false => {
                 "The cosigners may begin to sign with this key at any time: keep its old signer stopped, and run the same command again when that is solved"

@@ -148,9 +148,9 @@ pub(super) fn follow(
             }
             Some(ControlReply::Unfit { why }) => return Err(unfit(why)),
             _ => {
-                return Err(Failure::failed(
-                    "the node has stopped, or is of an earlier release: run the same command again when it runs",
-                ));
+                return Err(Failure::failed(format!(
+                    "the node has stopped, or is of an earlier release. {after_failure}"
+                )));
             }
         }
     }

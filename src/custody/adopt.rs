@@ -93,6 +93,11 @@ impl Past {
         }
     }
 
+    /// Whether a record permits nothing of it.
+    pub fn is_covered_by(self, record: &Record) -> bool {
+        record.elsewhere().is_some() || Self::of(record) >= self
+    }
+
     /// The record that the key begins with. `known` may have what was signed last.
     pub fn record(self, known: Option<Mark>, now: UnixMillis) -> Record {
         match self {
@@ -264,4 +269,18 @@ pub(super) fn split_elsewhere(
         verifying_shares: shares,
     };
     Ok((key, past_of(shards)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::types::Height;
+
+    #[test]
+    fn a_watermark_of_an_earlier_run_covers_no_later_state_and_does_not_wait() {
+        let floor = |height| Record::floor(Height::new(height).unwrap(), UnixMillis(1));
+        let pasts = [Past::Nothing, Past::of(&floor(9)), Past::of(&floor(10)), Past::ToldLater];
+        assert_eq!(pasts.map(|it| it.is_covered_by(&floor(9))), [true, true, false, false]);
+        assert!(pasts.iter().all(|it| it.is_covered_by(&Record::before_begin(UnixMillis(1)))));
+    }
 }

@@ -33,6 +33,9 @@ use crate::watermark::{JumpLimit, Record, Stored};
 const FORMER_HOLDERS: &str = "If the keys/ of a member are from before others got shares or lost them, make it the same member again, \
                               in an empty home, with `cosigner member replace`";
 
+const LISTED_EARLIER: &str = "has got an earlier state for this key from a run before, and the key may sign from there: it does NOT wait. \
+     Finish with that state, and give a later one to `cosigner begin` on each before the validator's node starts";
+
 /// How long the watermark may take to be written.
 const WRITING: Duration = Duration::from_secs(5);
 
@@ -266,6 +269,12 @@ impl Vault for HomeVault {
 
     async fn list_whole(&self, key: ClusterKey, past: Past) -> Result<Option<String>, String> {
         let (chain, first) = (&key.chain.clone(), self.first_record(&key, past));
+        // I2: a run that broke off may have listed it here, and a watermark that is in use is not raised from here.
+        let name = chain.clone();
+        let listed = self.blocking(move |home, _| home.watermark(&name)).await?;
+        if listed.is_some_and(|it| !past.is_covered_by(&it.record)) {
+            return Err(LISTED_EARLIER.to_owned());
+        }
         if self.serves(chain) {
             return Ok(None);
         }

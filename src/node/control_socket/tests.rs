@@ -47,7 +47,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     fs::write(home.cosigner_toml(), "").unwrap();
     let reloader =
         Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
-    let begins = BeginKeeper::start(me, [].iter(), &node.events, &History::default(), None);
+    let begins = BeginKeeper::start(me, home, [].iter(), &node.events, &History::default(), None);
     ControlSocket::open(
         home,
         ControlHandler {

@@ -80,6 +80,21 @@ impl BootRecordPlaces {
         }
     }
 
+    /// The place of the last start, if another user has made that start: this one cannot invalidate the boot record there.
+    pub fn of_another_user(&self) -> Option<&Path> {
+        self.closed_to(geteuid().as_raw())
+    }
+
+    fn closed_to(&self, user: u32) -> Option<&Path> {
+        // Anybody can make a directory of this user's name there.
+        let own = shared_memory_of(user);
+        self.all().filter(|dir| user != 0 && *dir != own).find(|dir| {
+            let Ok(owner) = dir.metadata().map(|it| it.uid()) else { return false };
+            let was_used = self.earlier.as_deref() == Some(*dir) || *dir == shared_memory_of(owner);
+            was_used && owner != user
+        })
+    }
+
     /// Both, the earlier one first.
     pub fn all(&self) -> impl Iterator<Item = &Path> {
         self.earlier.iter().chain(&self.present).map(PathBuf::as_path)
@@ -202,6 +217,16 @@ mod tests {
         assert_eq!(found, ["signers", "signers/hub"].map(|name| run.path().join(name)));
         assert!(runtime_directories(run.path(), user + 1).is_empty());
         assert!(is_hidden_from_services(Path::new("/run/user/1000/cosigner")));
+    }
+
+    #[test]
+    fn the_place_of_the_last_start_is_closed_to_another_user_but_root() {
+        let (root, user) = (tempfile::tempdir().unwrap(), geteuid().as_raw());
+        let dir = Some(root.path().to_owned());
+        let moved = BootRecordPlaces { present: None, earlier: dir.clone() };
+        assert_eq!([user + 1, user, 0].map(|it| moved.closed_to(it)), [dir.as_deref(), None, None]);
+        // Settings may name a place that no start could ever use.
+        assert_eq!(BootRecordPlaces { present: dir, earlier: None }.closed_to(user + 1), None);
     }
 
     #[test]

@@ -39,6 +39,13 @@ pub enum NodeError {
          user of this cosigner with `chown`, then start again"
     )]
     BootRecordOfAnotherUser(BootRecordError),
+    /// The same of a member.
+    #[error(
+        "{}: another user has started this cosigner before, and its witness there would go on proving an older copy of this disk. Give \
+         that directory to the user of this cosigner with `chown -R`, or reboot the machine",
+        .0.display()
+    )]
+    StartedByAnotherUser(std::path::PathBuf),
     #[error(transparent)]
     Watermarks(#[from] FileError),
     #[error("cannot store the proof that this disk is current: {0}")]
@@ -78,6 +85,7 @@ impl NodeError {
                 | Self::DiskWentBack(_)
                 | Self::Running(_)
                 | Self::BootRecordOfAnotherUser(_)
+                | Self::StartedByAnotherUser(_)
                 | Self::Watermarks(_)
                 | Self::Superseded { .. }
         )

@@ -37,6 +37,7 @@ impl<'t> Opened<'t> {
         else {
             return Ok(None);
         };
+        super::startup_check::check_same_user(places)?;
         let mut boot_records = Vec::new();
         for dir in places.all() {
             match BootRecord::open(dir, &pin.0) {

@@ -89,6 +89,7 @@ impl Found {
             lost = true;
         }
         // Open the boot records of this start and of the last one.
+        check_same_user(places)?;
         let owner = membership.name().0;
         let open_in = |dir: &Option<PathBuf>| match dir {
             Some(dir) => open(dir, &owner),
@@ -182,6 +183,13 @@ pub(super) fn disown_forgotten_boot_records(
         }
     }
     Ok(())
+}
+
+/// I8: a member goes on only where it can invalidate the boot record of its last start.
+pub(super) fn check_same_user(places: &BootRecordPlaces) -> Result<(), NodeError> {
+    places
+        .of_another_user()
+        .map_or(Ok(()), |dir| Err(NodeError::StartedByAnotherUser(dir.to_owned())))
 }
 
 /// Who can have signed, as this member's disk knows.

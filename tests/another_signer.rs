@@ -773,7 +773,7 @@ fn the_operators_word_for_a_disk_on_one_machine_ends_what_another_machine_knew_o
     let second = cluster.memory_of_another_machine();
     let start_on = |cluster: &mut Cluster, memory: &Path| {
         let mut start = cluster.start_command(1, &home);
-        start.env("RUNTIME_DIRECTORY", memory);
+        start.env("RUNTIME_DIRECTORY", memory).env("XDG_RUNTIME_DIR", memory);
         cluster.start_by(1, start);
     };
     cluster.terminate(3);

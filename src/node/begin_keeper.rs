@@ -31,7 +31,7 @@ const LOOK_AGAIN: Duration = Duration::from_millis(250);
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(1);
 
-/// How long the validators are kept waiting for members that have not followed yet. Such a one refuses every vote while it leads.
+/// How long the validators are kept waiting for members that have not followed yet. Such a one gives no shares.
 const FOLLOWING: Duration = Duration::from_secs(3);
 
 /// How long a watermark may take to be written, and how often its file is read meanwhile.

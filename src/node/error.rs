@@ -39,7 +39,7 @@ pub enum NodeError {
          user of this cosigner with `chown`, then start again"
     )]
     BootRecordOfAnotherUser(BootRecordError),
-    /// The same of a member.
+    /// Another user has started this member in this boot, and has the directory of its boot record.
     #[error(
         "{}: another user has started this cosigner before, and its witness there would go on proving an older copy of this disk. Give \
          that directory to the user of this cosigner with `chown -R`, or reboot the machine",

@@ -147,6 +147,11 @@ pub fn read_state(
 }
 
 fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, ImportError> {
+    // Serde would repeat a string in its error, and this one may be a key.
+    if json.trim_start().starts_with('"') {
+        let source = serde_json::Error::custom("it is one JSON string, not an object");
+        return Err(ImportError::Json { dialect, source });
+    }
     serde_json::from_str(json).map_err(|source| {
         let quotes = matches!(dialect, Dialect::Horcrux | Dialect::Tmkms | Dialect::Gno);
         let of_another = !quotes && serde_json::from_str::<QuotedRound>(json).is_ok();

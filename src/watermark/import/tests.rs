@@ -341,3 +341,9 @@ fn what_is_exported_is_what_cometbft_writes_and_comes_back_as_it_was() {
     assert_eq!(never, "{\n  \"height\": \"0\",\n  \"round\": 0,\n  \"step\": 0\n}\n");
     assert_eq!(import(&never).unwrap(), Record::never_signed(NOW));
 }
+
+#[test]
+fn a_key_that_is_given_as_a_state_is_not_repeated_in_the_error() {
+    let why = import(" \"c2VjcmV0\"\n").unwrap_err().to_string();
+    assert!(why.contains("one JSON string") && !why.contains("c2VjcmV0"), "{why}");
+}

@@ -42,8 +42,8 @@ Examples:
   cosigner begin --state-height 21000010
 
 `cosigner state import --help` names the files of each program. An approval ends when the node starts anew.
-Exit codes: 0 approved; 1 no node runs; 2 the chain does not wait, or a file is unfit; 3 the state is too old, you said no, or
-other cosigners have begun below it.",
+Exit codes: 0 approved; 1 no node runs; 2 a file is unfit, or the cosigners refuse the state; 3 the chain's blocks contradict it,
+you said no, or other cosigners have begun below it.",
     group = clap::ArgGroup::new("state").required(true)
 )]
 pub(super) struct Args {

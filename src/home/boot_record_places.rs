@@ -39,11 +39,7 @@ impl BootRecordPlaces {
         // systemd joins several by colons.
         let of_unit = variable("RUNTIME_DIRECTORY")
             .and_then(|directories| std::env::split_paths(&directories).next());
-        // A node alone has nobody else who remembers, so its boot record must be where a service finds it.
-        let is_alone = !home.cluster_toml().exists();
-        let login = of_login().filter(|dir| !(is_alone && is_hidden_from_services(dir)));
-        let otherwise = || login.or_else(own_memory);
-        Self::choose([setting.map(Path::to_owned), of_unit], noted(home), otherwise)
+        Self::choose([setting.map(Path::to_owned), of_unit], noted(home), seen_by_services)
     }
 
     fn choose(
@@ -73,8 +69,7 @@ impl BootRecordPlaces {
         let Some(dir) = self.present.as_ref().filter(|dir| !usual_places().contains(*dir)) else {
             return;
         };
-        let login = of_login().filter(|dir| !is_hidden_from_services(dir));
-        let linked = login.or_else(own_memory).ok_or_else(|| io::ErrorKind::NotFound.into());
+        let linked = seen_by_services().ok_or_else(|| io::ErrorKind::NotFound.into());
         if let Err(why) = linked.and_then(|usual| link(&usual, dir)) {
             warn!(%why, "a start from an older disk will not find this witness: reboot the machine before you restore one");
         }
@@ -152,6 +147,11 @@ fn variable(name: &str) -> Option<OsString> {
 
 fn of_login() -> Option<PathBuf> {
     variable("XDG_RUNTIME_DIR").map(|dir| PathBuf::from(dir).join("cosigner"))
+}
+
+/// A place of this user that a later start as a service finds: that one has to read the boot record there, and to invalidate it.
+fn seen_by_services() -> Option<PathBuf> {
+    of_login().filter(|dir| !is_hidden_from_services(dir)).or_else(own_memory)
 }
 
 /// `ProtectHome=yes` in a unit does that.

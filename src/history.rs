@@ -230,6 +230,13 @@ impl History {
         Some(change(&mut self.blocks.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
+    /// Where this node has written its watermark last, as far as it remembers.
+    pub fn last_written(&self, chain: &ChainId) -> Option<Event> {
+        let (ring, _) =
+            self.chains.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner).copy();
+        ring.events().filter(|event| matches!(event.what, Some(What::Written(_)))).last()
+    }
+
     /// All of it, for the next process.
     pub fn to_bytes(&self, is_complete: bool) -> Vec<u8> {
         let chains = self.chains.iter().map(|(chain, kept)| {

@@ -241,7 +241,10 @@ fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() 
     refused(&mut cluster, &[CHAIN, "other-1"]);
     done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
     refused(&mut cluster, &["other-1"]);
-    // Nor is it enough that a lost file was never signed with.
+    // Nor is it enough that a lost file was never signed with, where the history is lost with it.
+    for history in ["history-1", "history-2"] {
+        cosigner::fs::remove_if_there(&home.join("state").join(history)).unwrap();
+    }
     let lost = watermark::file_name(&ChainId::new("other-1").unwrap(), &public.id());
     fs::remove_file(home.join("state/watermarks").join(lost)).unwrap();
     done(&cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
@@ -253,6 +256,30 @@ fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() 
         refuses(asker, 13, 2);
         signs(asker, 21, 2);
     }
+}
+
+#[test]
+fn a_node_alone_makes_no_watermark_anew_below_what_it_remembers() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 6, 1);
+    cluster.terminate(1);
+    let file = disk::watermark_file(cluster.home(1));
+    let old_state = cluster.directory().join("priv_validator_state.json");
+    fs::write(&old_state, r#"{"height": "6", "round": 0, "step": 2}"#).unwrap();
+    let is_refused = |args: &[&str]| {
+        let (code, said) = state(&cluster, 1, args);
+        assert!(code == Some(3) && said.contains("has signed at 6/0/3"), "{args:?}: {said}");
+    };
+    fs::write(&file, "damaged").unwrap();
+    is_refused(&["raise", "--height", "5"]);
+    fs::remove_file(&file).unwrap();
+    is_refused(&["init", "--height", "5"]);
+    is_refused(&["init", "--never-signed"]);
+    is_refused(&["import", "--from", "cometbft", old_state.to_str().unwrap()]);
+    done(&cluster, 1, &["init", "--height", "6"]);
+    start(&mut cluster, &[1]);
+    refuses(&mut asker, 6, 2);
+    signs(&mut asker, 7, 1);
 }
 
 /// As a service, once by hand in a login session, and again as a service, with the disk of the first time.
@@ -1060,7 +1087,6 @@ fn a_chain_whose_file_could_not_be_read_when_it_was_taken_out_must_be_raised() {
     signs(&mut asker, 10, 1);
 }
 
-/// Members 2 and 3 have left, and were started again without the chain. The disk of 1 goes back to before 4 and 5 joined.
 #[test]
 fn an_older_disk_is_refused_for_a_chain_whose_file_was_damaged_in_this_boot() {
     let (mut cluster, mut asker) = started(Shape::file(1));
@@ -1105,6 +1131,7 @@ fn a_member_that_was_removed_with_the_last_key_brings_no_chain_back() {
     assert!(done(&cluster, 1, &["show"]).contains("handed over"), "{}", cluster.log(1));
 }
 
+/// Members 2 and 3 have left, and were started again without the chain. The disk of 1 goes back to before 4 and 5 joined.
 #[test]
 fn members_that_have_left_prove_no_disk() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));

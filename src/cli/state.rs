@@ -16,13 +16,16 @@ use std::time::SystemTime;
 
 use super::Failure;
 use super::address::{chain_id, unknown_chain, which_chain};
-use crate::home::{Home, LoadError, TakenState, consensus_keys, take_state};
+use crate::history::{Event, History};
+use crate::home::{Home, LoadError, TakenState, consensus_keys, read_histories, take_state};
 use crate::node::{
     NodeError, above_lone_writes, check_lone_disk, note_older_disk, renew_lone_disk,
 };
 use crate::privval::sign_bytes;
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
-use crate::watermark::{self, FileError, Mark, Record, Stored, WatermarkFile, is_floor};
+use crate::watermark::{
+    self, Fault, FileError, Mark, Record, Stored, WatermarkFile, is_floor, peek,
+};
 
 pub(super) use export::{hand_over, is_current, signed_elsewhere};
 pub(super) use import::{Program, read_state_file};
@@ -241,6 +244,35 @@ pub(super) fn check_meant(
     Ok(())
 }
 
+/// Refuses a watermark of a node alone below what its history remembers. That is a hint, and may end early; but nobody else knows what
+/// such a node has signed.
+fn check_history(
+    home: &Home,
+    taken: &TakenState,
+    (chain, key): (&ChainId, &KeyId),
+    new: Option<Hrs>,
+) -> Result<(), Failure> {
+    let mut stored = watermark::list(&home.watermarks())?.into_iter().flatten();
+    // The history does not tell the keys of a chain apart.
+    if taken.state.is_some() || stored.any(|it| it.chain == *chain && it.key != *key) {
+        return Ok(());
+    }
+    let history = History::new([chain], now(), &read_histories(home));
+    let Some(Event { height, round, step, .. }) = history.last_written(chain) else {
+        return Ok(());
+    };
+    let new = new.map(|it| (it.height.get(), it.round.get(), u32::from(it.step.number())));
+    if new >= Some((height, round, step)) {
+        return Ok(());
+    }
+    Err(Failure::refused(format!(
+        "chain {chain}: this node remembers that it has signed at {height}/{round}/{step}, and may have signed more: give a height that the \
+         chain has not reached, some blocks above its latest one. Only for a test network that starts again from its first block, remove \
+         {}/history-* first. Nothing was changed",
+        home.state().display()
+    )))
+}
+
 /// A watermark file that cannot be used, with the command that mends it.
 fn refused(home: &Home, chain: &ChainId, source: FileError) -> Failure {
     let (chain, home) = (chain.clone(), home.root().to_owned());
@@ -315,6 +347,12 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
         (&taken.state, check_lone_disk(&taken.keys, home))
     {
         return Err(why.into());
+    }
+    // An existing watermark has a refusal of its own.
+    if peek(&home.watermarks(), chain, &key.id())
+        .is_err_and(|it| matches!(it.fault, Fault::Missing))
+    {
+        check_history(home, &taken, (chain, &key.id()), record.hrs())?;
     }
     before_writing(&taken)?;
     taken.before_making()?;

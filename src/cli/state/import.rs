@@ -8,8 +8,8 @@ use zeroize::Zeroizing;
 
 use super::export::last_replicated;
 use super::{
-    ASKS_NEXT, HANDED_OVER, check_chain, check_meant, described, if_member, key_of, now, refused,
-    verifies, words, writing,
+    ASKS_NEXT, HANDED_OVER, check_chain, check_history, check_meant, described, if_member, key_of,
+    now, refused, verifies, words, writing,
 };
 use crate::cli::address::chain_id;
 use crate::cli::failure::{Exit, Failure};
@@ -174,6 +174,7 @@ fn import(
                     mark.hrs()
                 )));
             }
+            check_history(home, taken, (chain, &id), Some(mark.hrs()))?;
             let record = Record::moved_in(mark, now());
             writing(home, taken, || {
                 taken.before_making()?;

@@ -3,8 +3,8 @@
 use std::io::{self, IsTerminal as _};
 
 use super::{
-    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_meant, confirm, height, key_of,
-    now, refused, words,
+    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_history, check_meant, confirm,
+    height, key_of, now, refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
@@ -45,6 +45,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
     let (chain, height) = (&chain, args.height);
     let before = look(home, chain, &key, height)?;
+    if before.is_damaged {
+        check_history(home, &taken, (chain, &key), Record::floor(height, now()).hrs())?;
+    }
     let disk = judge_disk(home, &taken, chain, &key)?;
     // Whoever repairs a file, as a refusal has told him to, has not said that the other signer has stopped.
     let stays = |it: &Elsewhere| match disk {

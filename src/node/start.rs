@@ -639,7 +639,7 @@ fn hello(cluster: &Cluster, incarnation: Incarnation) -> Hello {
 
 /// The newest signature of a chain's key that Raft has replicated, as soon as Raft runs.
 fn replica(raft: watch::Receiver<Option<Raft>>) -> Replica {
-    Box::new(move |chain, key| raft.borrow().as_ref().and_then(|raft| raft.settled(chain, key)))
+    Box::new(move |chain, key, from| raft.borrow().as_ref()?.settled_from(chain, key, from))
 }
 
 fn deferred_work(
@@ -650,7 +650,7 @@ fn deferred_work(
 ) -> DeferredWork {
     let keys = facts.iter().map(|(chain, facts)| (chain.clone(), facts.public_key.id()));
     let (keys, replica): (BTreeMap<ChainId, KeyId>, _) = (keys.collect(), replica(raft.clone()));
-    let newest: Newest = Box::new(move |chain| replica(chain, keys.get(chain)?)?.hrs().ok());
+    let newest: Newest = Box::new(move |chain| replica(chain, keys.get(chain)?, None)?.hrs().ok());
     DeferredWork::new(commands, RequestStats::new(facts.keys(), &Denial::REASONS), history, newest)
 }
 

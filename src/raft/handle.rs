@@ -20,7 +20,7 @@ use super::state_machine::{StateMachine, View};
 use super::types::{Snapshot, TypeConfig};
 use super::{RaftError, RaftId, Settled, Signatures, Timing, Transport, validate};
 use crate::store::Store;
-use crate::types::{ChainId, KeyId, MemberId};
+use crate::types::{ChainId, Hrs, KeyId, MemberId};
 use change::refused;
 
 /// The Raft generation of all members of a new cluster. Only they may create the cluster. A member
@@ -173,7 +173,12 @@ impl Raft {
 
     /// The newest settled signature that has been applied here. A hint: verify it before use.
     pub fn settled(&self, chain: &ChainId, key: &KeyId) -> Option<Settled> {
-        self.shared.view.settled(chain, key)
+        self.settled_from(chain, key, None)
+    }
+
+    /// The same, unless it is below this H/R/S: then nothing is copied.
+    pub fn settled_from(&self, chain: &ChainId, key: &KeyId, from: Option<Hrs>) -> Option<Settled> {
+        self.shared.view.settled(chain, key, from)
     }
 
     /// Term and log positions, for metrics and status.

@@ -66,9 +66,15 @@ impl Applied {
 }
 
 impl View {
-    pub(super) fn settled(&self, chain: &ChainId, key: &KeyId) -> Option<Settled> {
+    pub(super) fn settled(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        from: Option<Hrs>,
+    ) -> Option<Settled> {
         let applied = self.0.read().unwrap_or_else(PoisonError::into_inner);
-        applied.newest.get(&(chain.clone(), *key)).map(|(_, settled)| settled.clone())
+        let (hrs, settled) = applied.newest.get(&(chain.clone(), *key))?;
+        (Some(*hrs) >= from).then(|| settled.clone())
     }
 
     fn replace(&self, meta: &SnapshotMeta, contents: Vec<Settled>) {

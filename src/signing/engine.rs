@@ -37,7 +37,7 @@ use crate::signing::task::{Done, Task};
 use crate::signing::verified;
 use crate::signing::whole_keys::WholeKeys;
 use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
-use crate::watermark::{Mark, Record};
+use crate::watermark::Record;
 use context::Peer;
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{
@@ -218,7 +218,7 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Begin(chain, last, told) => {
                 cx.change_record(chain, |own, chain| own.begin(chain, last, &told, wall));
             }
-            Input::Raise(chain, last) => self.raise(chain, last),
+            Input::Raise(chain, last) => cx.raise(chain, last),
             Input::Follow(chain, told) => {
                 cx.change_record(chain, |own, chain| own.follow(chain, &told, wall));
             }
@@ -230,13 +230,6 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Timer => self.timer(),
         }
         self.run_actions();
-    }
-
-    /// Merges a mark into the record of a chain, as if another holder had told it.
-    fn raise(&mut self, chain: ChainId, last: Mark) {
-        let wall = self.cx.wall;
-        let records = vec![Record::at_mark(last, wall)];
-        self.cx.change_record(chain, |own, chain| own.take_over(chain, records, 0, wall));
     }
 
     /// The effects to carry out, in order. Messages come before the writes of this node.
@@ -457,7 +450,7 @@ impl<R: TryCryptoRng> Engine<R> {
     fn share_request(&mut self, caller: Caller, request: ShareRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
-        cx.observe_height(&chain, request.fields.hrs().height);
+        cx.before_the_rule(&chain, request.fields.hrs());
         let named = cx.superseded(request.named());
         match cx.participant.admit(caller, request, cx.wall) {
             Ok(Admission { write, work }) => {
@@ -496,7 +489,7 @@ impl<R: TryCryptoRng> Engine<R> {
     fn approval_request(&mut self, caller: Caller, from: MemberId, request: ApprovalRequest) {
         let cx = &mut self.cx;
         let chain = request.chain.clone();
-        cx.observe_height(&chain, request.fields.hrs().height);
+        cx.before_the_rule(&chain, request.fields.hrs());
         let named = request.asked.iter().map(|(&member, &incarnation)| (member, incarnation));
         let named = cx.superseded(named);
         cx.report_superseded(caller, named);
@@ -652,7 +645,8 @@ impl<R: TryCryptoRng> Engine<R> {
         let cx = &mut self.cx;
         for (chain, key) in &cx.keys {
             let Some(settled) = cx.coordinator.settled(chain) else { continue };
-            let replicated = (cx.replica)(chain, &key.id).and_then(|settled| settled.hrs().ok());
+            let replicated =
+                (cx.replica)(chain, &key.id, None).and_then(|settled| settled.hrs().ok());
             if replicated < Some(settled.fields().hrs()) {
                 cx.effects.push(Effect::Replicate(verified::settled(key, settled)));
             }

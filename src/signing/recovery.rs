@@ -514,6 +514,8 @@ impl StateRecovery {
         }
         cx.record_incarnation(signed.clone());
         cx.coordinator.member_present(peer, asked, false);
+        let served: Vec<ChainId> = cx.keys.keys().cloned().collect();
+        served.iter().for_each(|chain| cx.catch_up(chain, None));
         let (mut watermarks, until) = cx.participant.promised();
         watermarks.extend(self.unserved.watermarks());
         self.pending.retain(|pending| pending.peer != peer);

@@ -223,7 +223,7 @@ impl Node {
             hedge: HedgeSecret::random(&mut SysRng).unwrap(),
             chains: vec![(starting, None)],
             session_base: u64::from(me.get()),
-            replica: Box::new(|_, _| None),
+            replica: Box::new(|_, _, _| None),
         };
         let engine = Engine::new(options, SysRng, now, WALL);
         Self { engine, file, written: VecDeque::new(), allocations: 0 }

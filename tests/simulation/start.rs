@@ -117,7 +117,7 @@ impl Beginning<'_> {
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: starting.map(|it| (it, Some(Duration::from_secs(3)))).into_iter().collect(),
             session_base: rng.next(),
-            replica: Box::new(move |_, _| read.lock().unwrap().clone()),
+            replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
         let engine = Engine::new(options, rng, self.now, self.wall);
         Ok(Begun { engine, writer, keeper, replica, is_state_current, serves, shares })

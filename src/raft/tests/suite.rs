@@ -49,9 +49,11 @@ async fn the_newest_signature_stays_and_of_two_at_one_place_the_first() {
     let entries: Vec<Entry> =
         (1..).zip(log).map(|(index, settled)| entry(index, settled.clone())).collect();
     assert_eq!(machine.apply(entries).await.unwrap().len(), 5);
-    assert_eq!(view.settled(&first.chain, &key()), Some(first.clone()));
-    assert_eq!(view.settled(&other.chain, &key()), Some(other));
-    assert_eq!(view.settled(&first.chain, &KeyId::from_bytes([6; 32])), None);
+    assert_eq!(view.settled(&first.chain, &key(), None), Some(first.clone()));
+    assert_eq!(view.settled(&first.chain, &key(), first.hrs().ok()), Some(first.clone()));
+    assert_eq!(view.settled(&first.chain, &key(), settled("chain-1", 99, 5).hrs().ok()), None);
+    assert_eq!(view.settled(&other.chain, &key(), None), Some(other));
+    assert_eq!(view.settled(&first.chain, &KeyId::from_bytes([6; 32]), None), None);
     assert_eq!(machine.applied_state().await.unwrap().0.unwrap().index, 5);
 }
 
@@ -71,7 +73,7 @@ async fn an_older_snapshot_never_replaces_a_newer_one() {
     assert_eq!(kept.snapshot, new.snapshot);
     let reopened = StateMachine::open(store, watch::channel(0).0).unwrap();
     let chain = ChainId::new("chain-1").unwrap();
-    assert_eq!(reopened.view.settled(&chain, &key()), Some(settled("chain-1", 2, 1)));
+    assert_eq!(reopened.view.settled(&chain, &key(), None), Some(settled("chain-1", 2, 1)));
 }
 
 /// openraft asks for both at the same time when it installs a snapshot.

@@ -126,28 +126,62 @@ impl Context {
     pub(crate) fn coordinate(&mut self, chain: &ChainId, request: SigningRequest) {
         let asked = request.fields.hrs();
         // Only a signature that could answer the request is worth its verification.
-        self.learn_replicated(chain, |replicated| replicated == asked);
+        self.learn_replicated(chain, Some(asked), |replicated| replicated == asked);
         self.observe_height(chain, asked.height);
         let (coordinator, present) = self.coordinating();
         coordinator.take_request(chain, request, present);
     }
 
+    /// Tells the participant what others have signed, as far as that bears on a request.
+    pub(super) fn before_the_rule(&mut self, chain: &ChainId, asked: Hrs) {
+        self.catch_up(chain, Some(asked));
+        self.observe_height(chain, asked.height);
+    }
+
+    /// Raises the watermark to the newest replicated signature, unless that is below `from`.
+    ///
+    /// A member that was not asked lags behind. It may be the last one to know of the signature, if the disks of those that made it
+    /// have gone back (I8).
+    pub(crate) fn catch_up(&mut self, chain: &ChainId, from: Option<Hrs>) {
+        // A state recovery counts the writes of its own; and the record of a key that waits must stay what it is.
+        let signs =
+            |own: &&Record| self.participant.is_state_current() && own.elsewhere().is_none();
+        let own = self.participant.record(chain).filter(signs);
+        let Some((own, key)) = own.zip(self.keys.get(chain)) else { return };
+        let is_ahead = |hrs| Some(hrs) > own.hrs() && Some(hrs) >= from;
+        let ahead = (self.replica)(chain, &key.id, from).filter(|it| it.hrs().is_ok_and(is_ahead));
+        if let Some(verified) = ahead.and_then(|it| verified::replicated(key, &it)) {
+            self.raise(chain.clone(), Mark::signed(verified.fields().clone()));
+        }
+    }
+
+    /// Merges a mark into the record of a chain, as if another holder had told it.
+    pub(super) fn raise(&mut self, chain: ChainId, last: Mark) {
+        let (records, wall) = (vec![Record::at_mark(last, self.wall)], self.wall);
+        self.change_record(chain, |own, chain| own.take_over(chain, records, 0, wall));
+    }
+
     /// If a height is far above the record of this member, the rule first needs to know what others
     /// have signed.
-    pub(super) fn observe_height(&mut self, chain: &ChainId, asked: Height) {
+    fn observe_height(&mut self, chain: &ChainId, asked: Height) {
         if !self.participant.is_far_ahead(chain, asked) {
             return;
         }
-        self.learn_replicated(chain, |_| true);
+        self.learn_replicated(chain, None, |_| true);
         if let Some(settled) = self.coordinator.settled(chain) {
             self.participant.observe(chain, settled);
         }
     }
 
     /// Learns the latest signature that Raft has replicated, if it is new here and wanted.
-    fn learn_replicated(&mut self, chain: &ChainId, is_wanted: impl FnOnce(Hrs) -> bool) {
+    fn learn_replicated(
+        &mut self,
+        chain: &ChainId,
+        from: Option<Hrs>,
+        is_wanted: impl FnOnce(Hrs) -> bool,
+    ) {
         let Some(key) = self.keys.get(chain) else { return };
-        let Some(replicated) = (self.replica)(chain, &key.id) else { return };
+        let Some(replicated) = (self.replica)(chain, &key.id, from) else { return };
         let known = self.coordinator.settled(chain).map(|settled| settled.fields().hrs());
         if replicated.hrs().is_ok_and(|hrs| Some(hrs) > known && is_wanted(hrs))
             && let Some(verified) = verified::replicated(key, &replicated)

@@ -49,8 +49,9 @@ pub struct EngineOptions {
     pub replica: Replica,
 }
 
-/// Reads what Raft has replicated for a chain and key. It is a hint and is verified before use.
-pub type Replica = Box<dyn Fn(&ChainId, &KeyId) -> Option<Settled> + Send>;
+/// Reads what Raft has replicated for a chain and key. It is a hint and is verified before use. A signature below the given H/R/S
+/// is not needed, and may be left out.
+pub type Replica = Box<dyn Fn(&ChainId, &KeyId, Option<Hrs>) -> Option<Settled> + Send>;
 
 pub enum Input {
     /// A validator of this node requests a signature. `ticket` identifies the request in the reply.

@@ -448,7 +448,7 @@ impl Cluster {
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: vec![(starting, None)],
             session_base: u64::from(member.get()),
-            replica: Box::new(|_, _| None),
+            replica: Box::new(|_, _, _| None),
         };
         let engine = Engine::new(options, rng, self.now, self.wall);
         self.nodes.get_mut(&member).unwrap().engine = engine;

@@ -109,7 +109,7 @@ impl Process {
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: vec![(starting, give_up_after)],
             session_base: seed,
-            replica: Box::new(move |_, _| read.lock().unwrap().clone()),
+            replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
         Node {
             member,

@@ -6,9 +6,10 @@
 use std::time::Duration;
 
 use super::cluster::{Cluster, id, prevote};
-use super::process::clone_of;
-use crate::privval::Fields;
+use super::process::{Disk, clone_of};
+use crate::privval::{Fields, sign_bytes};
 use crate::protocol::Message;
+use crate::raft::Settled;
 use crate::types::MemberId;
 
 /// x, B and y.
@@ -247,5 +248,69 @@ fn what_is_promised_and_not_yet_written_is_in_the_answer() {
         assert!(cluster.is_state_current(clone));
         let signed = cluster.reply(y, ticket).is_some();
         assert!(!cluster.signs(x, m(2)), "x and the clone; y and B: {signed}");
+    }
+}
+
+/// x and B sign m while y is not asked. Returns their disks from before, and the signature as Raft has it.
+fn signed_without_y(cluster: &mut Cluster) -> ([Disk; 2], Settled) {
+    let [x, b, y] = members();
+    let old = [x, b].map(|member| cluster.disk(member));
+    cluster.cut(x, y);
+    assert!(cluster.signs(x, m(1)));
+    assert_eq!(cluster.nodes[&y].file.record().hrs(), None);
+    (old, cluster.nodes[&x].replicated[0].clone())
+}
+
+/// Beyond what is promised: the operator vouches for a disk that is old, while the only other signer is gone.
+#[test]
+fn a_member_gives_nothing_against_a_replicated_signature_in_which_it_took_no_part() {
+    for (mut cluster, asked) in both_kinds().into_iter().zip([m(2), prevote(4, 2, 6)]) {
+        let [x, b, y] = members();
+        let ([_, old], settled) = signed_without_y(&mut cluster);
+        cluster.crash(x);
+        cluster.crash(b);
+        cluster.restart(b, old);
+        cluster.join(b, &[y]);
+        *cluster.nodes[&y].replica.lock().unwrap() = Some(settled);
+        assert!(!cluster.signs(b, asked));
+        assert!(cluster.signs(b, prevote(6, 2, 6)));
+    }
+}
+
+/// Beyond what is promised: both signers go back at once.
+#[test]
+fn a_recovery_hears_of_a_replicated_signature_in_which_no_disk_took_part() {
+    for mut cluster in both_kinds() {
+        let [x, b, y] = members();
+        let ([old_x, old_b], settled) = signed_without_y(&mut cluster);
+        *cluster.nodes[&y].replica.lock().unwrap() = Some(settled);
+        for (member, old) in [(x, old_x), (b, old_b)] {
+            cluster.crash(member);
+            cluster.boot(member, member, old);
+        }
+        cluster.join(x, &[b, y]);
+        cluster.join(b, &[y]);
+        cluster.crash(y);
+        cluster.cut(x, y);
+        assert!(!cluster.signs(x, m(2)));
+        assert!(cluster.signs(x, prevote(6, 2, 6)));
+    }
+}
+
+#[test]
+fn a_replicated_signature_raises_no_watermark_if_it_is_forged_or_the_disk_is_not_proven() {
+    let [x, b, y] = members();
+    for is_forged in [true, false] {
+        let [mut cluster, _] = both_kinds();
+        let (_, mut settled) = signed_without_y(&mut cluster);
+        match is_forged {
+            true => settled.sign_bytes = sign_bytes(&settled.chain, &prevote(900, 1, 6)),
+            false => cluster.reboot_unproven(y, &[]),
+        }
+        *cluster.nodes[&y].replica.lock().unwrap() = Some(settled);
+        cluster.crash(x);
+        cluster.reboot(b);
+        cluster.join(b, &[y]);
+        assert_eq!(cluster.nodes[&y].file.record().hrs(), None);
     }
 }

@@ -383,7 +383,7 @@ impl Seat {
             hedge: HedgeSecret::random(&mut rng).unwrap(),
             chains: vec![(starting, Some(Duration::from_secs(3)))],
             session_base: me.get().into(),
-            replica: Box::new(move |_, _| read.lock().unwrap().clone()),
+            replica: Box::new(move |_, _, _| read.lock().unwrap().clone()),
         };
         let engine = Engine::new(options, rng, now, UnixMillis(WALL));
         let (writes, tasks, incarnations) = (VecDeque::new(), VecDeque::new(), VecDeque::new());

@@ -9,7 +9,7 @@ use crate::changes::{run, signs, started};
 use crate::findings::blocks::{Chain, serve};
 use crate::findings::{edit, found};
 use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape, command};
+use crate::support::cluster::{CHAIN, Cluster, Shape};
 use crate::support::holders::{admit, all_reshare, told};
 use crate::support::states::Precommit;
 use crate::support::{disk, key, ports, wait};
@@ -306,18 +306,38 @@ fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
     assert_eq!(begin(7).0, 0);
 }
 
-#[test]
-fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() {
+/// A 2-of-3 cluster that has signed height 5, is stopped, and has exported its state.
+fn handed_over() -> (Cluster, Asker) {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     signs(&mut asker, 5);
     cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
     for id in cluster.ids() {
-        let mut export = command();
-        export
-            .args(["state", "export", "--disk-is-never-restored", "--home"])
-            .arg(cluster.home(id));
-        assert!(export.output().unwrap().status.success());
+        told(cluster.home(id), &["state", "export", "--disk-is-never-restored"], "");
     }
+    (cluster, asker)
+}
+
+#[test]
+fn a_later_state_on_a_member_that_still_waits_names_those_that_have_begun_below_it() {
+    let (mut cluster, mut asker) = handed_over();
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+    let homes = [1, 2, 3].map(|id| cluster.home(id).to_owned());
+    let begin =
+        |id: usize, height| run(&homes[id - 1], &["begin", "--state-file", "-"], &state_at(height));
+    [1, 2].into_iter().for_each(|id| assert_eq!(begin(id, 10).0, 0));
+    [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
+    let (code, said) = begin(3, 13);
+    assert!(code == 3 && said.contains("members 1 and 2 can still sign again"), "{said}");
+    assert_eq!([1, 2].map(|id| begin(id, 13).0).last(), Some(&0));
+    let ending = asker.ask(&Ask::new(Kind::Precommit, 13, [2; 32]), PATIENCE);
+    assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
+    signs(&mut asker, 14);
+}
+
+#[test]
+fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() {
+    let (mut cluster, mut asker) = handed_over();
     let chain = with_rpc(&cluster, 3, "a");
     cluster.ids().into_iter().for_each(|id| cluster.start(id));
     cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
@@ -331,13 +351,20 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     assert!(found(&cluster, 1, "member_unable").contains("counts the chain as another signer's"));
     let (code, said) = run(cluster.home(1), &["drain"], "");
     assert!(code != 0 && said.contains("Member 3 cannot sign"), "{said}");
+    let third_leads = || {
+        let leader = cluster.wait_leader();
+        run(cluster.home(leader), &["leader", "transfer", "--to", "3"], "");
+        cluster.wait_leader() == 3
+    };
+    wait::until(PATIENCE, || cluster.log(3), third_leads);
+    (41..=44).for_each(|height| signs(&mut asker, height));
     // These votes are the cluster's own.
     chain.lock().unwrap().letters = "c".repeat(42);
     assert!(told(cluster.home(3), &["approve"], "y").contains("above height 40"));
     cluster.wait_all_ready();
     let ending = asker.ask(&Ask::new(Kind::Precommit, 40, [2; 32]), PATIENCE);
     assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
-    signs(&mut asker, 41);
+    signs(&mut asker, 45);
 }
 
 /// Of a precommit, without sign bytes.

@@ -83,7 +83,7 @@ struct PendingAnswer {
 }
 
 /// A disk gives each number once. So it has gone back in time, or was copied, if two incarnations have the same.
-fn are_twins(one: Incarnation, other: Incarnation) -> bool {
+fn share_a_number(one: Incarnation, other: Incarnation) -> bool {
     one.number == other.number && one != other
 }
 
@@ -239,7 +239,8 @@ impl StateRecovery {
             return cx.coordinator.member_begun(member, incarnation);
         }
         let own = self.signed_incarnation.incarnation();
-        let is_forgotten = matches!(self.phase, Phase::Asking(_)) && are_twins(incarnation, own);
+        let is_forgotten =
+            matches!(self.phase, Phase::Asking(_)) && share_a_number(incarnation, own);
         if incarnation <= own && !is_forgotten {
             return;
         }
@@ -508,9 +509,10 @@ impl StateRecovery {
             return cx.send_on(link, Message::RecoveryAnswer(RecoveryAnswer { asked, body }));
         }
         // No refusal: a member of 0.2.0 or before would wait for ever.
-        let twin = cx.incarnations.get(&peer).filter(|it| are_twins(it.incarnation(), asked));
-        if let Some(twin) = twin.cloned() {
-            cx.send_on(link, Message::Superseded(twin));
+        let forgotten =
+            cx.incarnations.get(&peer).filter(|it| share_a_number(it.incarnation(), asked));
+        if let Some(forgotten) = forgotten.cloned() {
+            cx.send_on(link, Message::Superseded(forgotten));
         }
         cx.record_incarnation(signed.clone());
         cx.coordinator.member_present(peer, asked, false);

@@ -27,7 +27,7 @@ const FORMER_SHARE: &str =
 const FORMER_KEY: &str = "its key was split since, and signs no more as a whole: destroy the key's file, and put back the \
     cosigner.toml, cluster.toml and keys/ that have the share, or use `cosigner member replace`";
 
-const LEFT_BEHIND: &str = "it counts the chain as another signer's, and other members do not: if the chain is being handed over, stop \
+const HANDED_OVER_ONLY_HERE: &str = "it counts the chain as another signer's, and other members do not: if the chain is being handed over, stop \
      those, too. If its other signer has stopped for good, run `cosigner approve` on this member, or `cosigner begin --state-height H` \
      with a height that the chain has not reached";
 
@@ -290,7 +290,7 @@ impl Context {
     }
 
     /// Whether this member counts a chain as another signer's, while a member with a proven disk does not. Where all do, nothing has failed.
-    fn is_left_behind(&self, chain: &ChainId) -> bool {
+    fn is_handed_over_only_here(&self, chain: &ChainId) -> bool {
         let is_elsewhere =
             self.participant.record(chain).is_some_and(|it| it.elsewhere().is_some());
         let goes_on = |peer: &Peer| peer.seen.state_current && peer.seen.begun.contains(chain);
@@ -306,7 +306,9 @@ impl Context {
         let is_over = self.participant.is_over(chain);
         let why = if is_over && self.is_whole(chain) { FORMER_KEY } else { FORMER_SHARE };
         let former = (is_over || self.coordinator.has_former_shares(chain)).then_some(why);
-        former.or(self.is_left_behind(chain).then_some(LEFT_BEHIND)).map(str::to_owned)
+        former
+            .or(self.is_handed_over_only_here(chain).then_some(HANDED_OVER_ONLY_HERE))
+            .map(str::to_owned)
     }
 
     /// The same for any member that is up, as far as is known here.
@@ -330,7 +332,7 @@ impl Context {
     pub(crate) fn is_key_ready(&self, chain: &ChainId) -> bool {
         let is_former =
             self.participant.is_over(chain) || self.coordinator.has_former_shares(chain);
-        if is_former || self.is_left_behind(chain) {
+        if is_former || self.is_handed_over_only_here(chain) {
             return false;
         }
         let is_hindered =

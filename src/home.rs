@@ -24,8 +24,8 @@ pub use directory::{Home, HomeError, HomeLock, read_cluster};
 pub use history_files::{read_histories, write_history};
 pub use incarnation_store::{
     IncarnationError, IncarnationStore, StoredIncarnations, check_owner, forget_incarnations,
-    put_incarnation, put_lost, put_made_anew, put_owner, put_proven_in, put_trusted, put_unproven,
-    read_incarnations,
+    put_incarnation, put_lost, put_made_anew, put_owner, put_proven_in, put_refuted, put_trusted,
+    put_unproven, read_incarnations,
 };
 pub use key_shares::{
     KeyShares, KnownShares, PresentShares, RunningHome, StoredShares, generation_of,

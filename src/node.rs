@@ -65,7 +65,7 @@ pub use lone_disk::{
     above_lone_writes, check_disk_of, check_lone_disk, has_started_alone, leave_out_all,
     lone_writes, note_older_disk, record_lone_disk, renew_lone_disk,
 };
-pub use member_disk::{MemberDisk, keep_proof, member_disk, vouch_for_disk};
+pub use member_disk::{MemberDisk, keep_proof, member_disk, note_older_member, vouch_for_disk};
 pub use reload::{Origin, Reload};
 pub use signals::survive_hangup;
 pub use start::run;

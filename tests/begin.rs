@@ -289,21 +289,52 @@ fn with_rpc(cluster: &Cluster, id: usize, letters: &str) -> Arc<Mutex<Chain>> {
     chain
 }
 
+fn wait_compared(cluster: &Cluster, height: i64) {
+    let has_seen =
+        || cluster.try_status(1).is_some_and(|it| it["chains"][0]["compared_height"] == height);
+    wait::until(PATIENCE, || cluster.log(1), has_seen);
+}
+
 #[test]
 fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
     let mut cluster = Cluster::new(Shape::file(1).state_later());
     let chain = with_rpc(&cluster, 1, "cccccc");
     cluster.start(1);
-    let has_seen =
-        || cluster.try_status(1).is_some_and(|it| it["chains"][0]["compared_height"] == 5);
-    wait::until(PATIENCE, || cluster.log(1), has_seen);
+    wait_compared(&cluster, 5);
     // What is left to ask is far behind.
     chain.lock().unwrap().letters = "c".to_owned();
-    let begin =
-        |height: i64| run(cluster.home(1), &["begin", "--state-file", "-"], &state_at(height));
-    let (code, said) = begin(4);
+    let (code, said) = run(cluster.home(1), &["begin", "--state-file", "-"], &state_at(4));
     assert!(code == 2 && said.contains("a vote of this validator in block 5"), "{said}");
-    assert_eq!(begin(7).0, 0);
+    let (home, prevote) = (cluster.home(1).to_owned(), r#"{"height":"5","round":0,"step":2}"#);
+    assert_eq!(run(&home, &["begin", "--state-file", "-"], prevote).0, 2);
+
+    cluster.terminate(1);
+    for args in
+        [&["state", "import", "--from", "cometbft", "-"][..], &["state", "raise", "--height", "4"]]
+    {
+        let (code, said) = run(&home, args, prevote);
+        assert!(code == 3 && said.contains("block 5 has a vote of this validator"), "{said}");
+    }
+    cluster.start(1);
+    wait_proven(&cluster, 1);
+    assert_eq!(run(&home, &["begin", "--state-file", "-"], &state_at(7)).0, 0);
+}
+
+#[test]
+fn a_ceiling_is_not_lifted_below_votes_that_were_seen_in_the_blocks() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 2);
+    cluster.terminate(1);
+    let home = cluster.home(1).to_owned();
+    told(&home, &["state", "ceiling", "--height", "3"], "");
+    let _chain = with_rpc(&cluster, 1, "cccccc");
+    cluster.start(1);
+    wait_compared(&cluster, 5);
+    cluster.terminate(1);
+    let (code, said) = run(&home, &["state", "ceiling", "--clear"], "");
+    assert!(code == 3 && said.contains("block 5 has a vote of this validator"), "{said}");
+    told(&home, &["state", "raise", "--height", "8"], "");
+    told(&home, &["state", "ceiling", "--clear"], "");
 }
 
 /// A 2-of-3 cluster that has signed height 5, is stopped, and has exported its state.

@@ -5,6 +5,7 @@ mod export;
 mod import;
 mod raise;
 mod rejoin;
+mod remembered;
 mod reset;
 mod state_path;
 mod trust_disk;
@@ -16,10 +17,10 @@ use std::time::SystemTime;
 
 use super::Failure;
 use super::address::{chain_id, unknown_chain, which_chain};
-use crate::history::{Event, History};
-use crate::home::{Home, LoadError, TakenState, consensus_keys, read_histories, take_state};
+use crate::home::{Home, LoadError, TakenState, consensus_keys, take_state};
 use crate::node::{
-    NodeError, above_lone_writes, check_lone_disk, note_older_disk, renew_lone_disk,
+    NodeError, above_lone_writes, check_lone_disk, note_older_disk, note_older_member,
+    renew_lone_disk,
 };
 use crate::privval::sign_bytes;
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
@@ -244,35 +245,6 @@ pub(super) fn check_meant(
     Ok(())
 }
 
-/// Refuses a watermark of a node alone below what its history remembers. That is a hint, and may end early; but nobody else knows what
-/// such a node has signed.
-fn check_history(
-    home: &Home,
-    taken: &TakenState,
-    (chain, key): (&ChainId, &KeyId),
-    new: Option<Hrs>,
-) -> Result<(), Failure> {
-    let mut stored = watermark::list(&home.watermarks())?.into_iter().flatten();
-    // The history does not tell the keys of a chain apart.
-    if taken.state.is_some() || stored.any(|it| it.chain == *chain && it.key != *key) {
-        return Ok(());
-    }
-    let history = History::new([chain], now(), &read_histories(home));
-    let Some(Event { height, round, step, .. }) = history.last_written(chain) else {
-        return Ok(());
-    };
-    let new = new.map(|it| (it.height.get(), it.round.get(), u32::from(it.step.number())));
-    if new >= Some((height, round, step)) {
-        return Ok(());
-    }
-    Err(Failure::refused(format!(
-        "chain {chain}: this node remembers that it has signed at {height}/{round}/{step}, and may have signed more: give a height that the \
-         chain has not reached, some blocks above its latest one. Only for a test network that starts again from its first block, remove \
-         {}/history-* first. Nothing was changed",
-        home.state().display()
-    )))
-}
-
 /// A watermark file that cannot be used, with the command that mends it.
 fn refused(home: &Home, chain: &ChainId, source: FileError) -> Failure {
     let (chain, home) = (chain.clone(), home.root().to_owned());
@@ -316,7 +288,7 @@ fn writing<T>(
         // Also if this command is killed, no image from before it counts as current.
         renew_lone_disk(&taken.keys, home)?;
     }
-    before_writing(taken)?;
+    before_writing(home, taken)?;
     let written = write()?;
     if is_alone {
         renew_lone_disk(&taken.keys, home)?;
@@ -324,11 +296,12 @@ fn writing<T>(
     Ok(written)
 }
 
-/// [`TakenState::before_writing`], and says what that could not reach.
-fn before_writing(taken: &TakenState) -> Result<(), Failure> {
+/// [`TakenState::before_writing`], after it is noted that a member's disk has gone back. Says what that could not reach.
+pub(super) fn before_writing(home: &Home, taken: &TakenState) -> Result<(), Failure> {
     if taken.misses_boot_record() {
         crate::cli::note(format_args!("{WITNESS_IS_ELSEWHERE}"));
     }
+    note_older_member(home, taken)?;
     Ok(taken.before_writing()?)
 }
 
@@ -352,9 +325,9 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
     if peek(&home.watermarks(), chain, &key.id())
         .is_err_and(|it| matches!(it.fault, Fault::Missing))
     {
-        check_history(home, &taken, (chain, &key.id()), record.hrs())?;
+        remembered::check_written(home, &taken, (chain, &key.id()), record.hrs())?;
     }
-    before_writing(&taken)?;
+    before_writing(home, &taken)?;
     taken.before_making()?;
     // A height counts for all that this boot has seen of a lost file; "never signed" does not.
     let after = match args.height {

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::types::{Hrs, Step};
+
 /// Most runs that are kept: the oldest go first.
 const MOST_RUNS: usize = 2000;
 /// As many runs as can be new within some seconds.
@@ -81,9 +83,11 @@ impl Blocks {
         runs.map(|&Run { from, to, .. }| Heights { from, to })
     }
 
-    /// The highest height that has a precommit of this validator.
-    pub fn last_vote(&self) -> Option<i64> {
-        self.with(InBlock::Commit).chain(self.with(InBlock::Nil)).map(|heights| heights.to).max()
+    /// The highest height that has a precommit of this validator, if that is later than `last` in whatever round it was.
+    pub fn vote_after(&self, last: Option<Hrs>) -> Option<i64> {
+        let voted = self.with(InBlock::Commit).chain(self.with(InBlock::Nil));
+        let last = last.map(|it| (it.height.get(), it.round.get(), it.step));
+        voted.map(|heights| heights.to).max().filter(|it| Some((*it, 0, Step::Precommit)) > last)
     }
 
     /// Notes heights. What was known of them, and of higher ones, is dropped: the chain has begun anew then.

@@ -140,7 +140,8 @@ pub fn put_unproven(batch: Batch) -> Batch {
     batch.delete(NAMESPACE, TAG)
 }
 
-fn put_refuted(batch: Batch) -> Batch {
+/// Adds to a batch that this disk is known to have gone back, until a state recovery has ended.
+pub fn put_refuted(batch: Batch) -> Batch {
     batch.put(NAMESPACE, WENT_BACK, &[1])
 }
 

@@ -234,8 +234,9 @@ impl BeginKeeper {
         }
         let has_begun = replies.has_begun(needed(&own));
         // The node that has shown these blocks may be the old signer, and has stopped with it.
-        let seen = self.history.blocks(&chain).last_vote().filter(|_| !has_begun);
-        if let Some(height) = seen.filter(|height| *height > given.height.get()) {
+        if let Some(height) =
+            self.history.blocks(&chain).vote_after(Some(given)).filter(|_| !has_begun)
+        {
             return Err(format!(
                 "{given} is not approved: the cosigners have seen a vote of this validator in block {height}. Stop the old signer for \
                  good, and copy its state again"

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use super::error::{KeepError, NodeError};
 use super::watermark_files::Files;
 use crate::home::{
-    Home, IncarnationStore, StoredIncarnations, TakenState, note_boot_record, put_trusted,
+    Home, IncarnationStore, StoredIncarnations, TakenState, note_boot_record, put_refuted,
+    put_trusted,
 };
 use crate::store::{Batch, Store};
-use crate::watermark::{BootId, BootRecord, BootRecordError, Tag};
+use crate::watermark::{BootId, BootRecord, BootRecordError, Tag, list};
 use cosigner_core::state_current::DiskAtStart;
 
 /// What the boot records say of a member's disk.
@@ -54,7 +55,7 @@ impl<'t> Opened<'t> {
     fn judge(&self) -> MemberDisk {
         if self.incarnations.refuted {
             return MemberDisk::WentBack(
-                "a start has found that it was put back, or that a copy of this home has run, and the others have not answered since"
+                "a start or a command has found that it was put back, or that a copy of this home has run, and the others have not answered since"
                     .to_owned(),
             );
         }
@@ -98,6 +99,17 @@ impl<'t> Opened<'t> {
 /// Fails if another process of this member runs, or its files cannot be read.
 pub fn member_disk(home: &Home, taken: &TakenState) -> Result<MemberDisk, NodeError> {
     Ok(Opened::of(home, taken)?.map_or(MemberDisk::Current, |opened| opened.judge()))
+}
+
+/// Notes on a member's disk that it has gone back, as a start does: the writes of a command could make it look current (I8).
+pub fn note_older_member(home: &Home, taken: &TakenState) -> Result<(), NodeError> {
+    // A file that cannot be read looks like one that went back, and may be about to be repaired.
+    let is_whole = list(&home.watermarks()).is_ok_and(|all| all.iter().all(Result::is_ok));
+    let is_older = is_whole && matches!(member_disk(home, taken), Ok(MemberDisk::WentBack(_)));
+    if let Some(state) = taken.state.as_ref().filter(|_| is_older) {
+        state.commit_blocking(put_refuted(Batch::new())).map_err(KeepError::from)?;
+    }
+    Ok(())
 }
 
 /// Goes on proving a disk that was [`MemberDisk::Current`] until a command wrote to it.

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::lists::{check_unused, takes_over};
-use crate::cli::state::TAKEN_BACK;
+use crate::cli::state::{TAKEN_BACK, before_writing};
 use crate::cli::{Failure, note};
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
 use crate::home::{Home, LoadError, TakenState, lowest_of_first_share, open_keys, take_state};
@@ -314,12 +314,12 @@ impl Change<'_> {
         match &self.watermark {
             Some((Watermark::Create, record)) => {
                 // The others may know of a ceiling, or of another signer.
-                taken.before_writing()?;
+                before_writing(home, taken)?;
                 taken.before_making()?;
                 WatermarkFile::create(&dir, chain, key, record)?;
             }
             Some((Watermark::Raise, record)) => {
-                taken.before_writing()?;
+                before_writing(home, taken)?;
                 let (mut file, ..) = WatermarkFile::open(&dir, chain, key)?;
                 let was_away = file.record().elsewhere().is_some();
                 file.write(record)?;

@@ -1,13 +1,14 @@
 //! `state ceiling`.
 
+use super::remembered::check_votes_seen;
 use super::{
-    ASKS_NEXT, HANDED_OVER, check_meant, height, if_member, key_of, refused, words, writing,
+    ASKS_NEXT, HANDED_OVER, check_meant, height, if_member, key_of, now, refused, words, writing,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::types::{ChainId, Height};
-use crate::watermark::{Stored, WatermarkFile, peek};
+use crate::watermark::{Record, Stored, WatermarkFile, peek};
 
 /// Set or remove the height above which nothing is signed
 ///
@@ -47,13 +48,21 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
-    if peek(&home.watermarks(), chain, &key.id()).is_ok_and(|it| it.record.elsewhere().is_some()) {
+    let stored = peek(&home.watermarks(), chain, &key.id()).ok();
+    if stored.as_ref().is_some_and(|it| it.record.elsewhere().is_some()) {
         return Err(Failure::refused(format!(
             "chain {chain}: {HANDED_OVER}. A ceiling says nothing of that: nothing was changed"
         )));
     }
     let has_ceiling = |other: &Stored| other.record.set_ceiling().is_some();
     check_meant(home, args.chain_id.as_ref(), chain, has_ceiling)?;
+    // `None` is no ceiling, the highest that there is.
+    let lifts =
+        |record: &Record| record.ceiling().is_some_and(|it| args.height.is_none_or(|new| new > it));
+    if let Some(Stored { record, .. }) = stored.filter(|it| lifts(&it.record)) {
+        let ceiling = record.ceiling().and_then(|it| Record::floor(it, now()).hrs());
+        check_votes_seen(home, &taken, (chain, &key.id()), record.hrs().max(ceiling))?;
+    }
     let record = writing(home, &taken, || {
         let opened = WatermarkFile::open(&home.watermarks(), chain, &key.id());
         let (mut file, record, _) = opened.map_err(|error| refused(home, chain, error))?;
@@ -74,8 +83,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         );
     }
     text.push_str(if_member(&taken, ASKS_NEXT));
-    // `None` is no ceiling, the highest that there is.
-    let is_lifted = record.ceiling().is_some_and(|it| args.height.is_none_or(|now| now > it));
+    let is_lifted = lifts(&record);
     if is_lifted {
         text.push_str(
             "If another signer has signed above the former ceiling, run `cosigner state raise` before this cosigner starts, with a \

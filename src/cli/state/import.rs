@@ -7,9 +7,10 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::export::last_replicated;
+use super::remembered::{check_votes_seen, check_written};
 use super::{
-    ASKS_NEXT, HANDED_OVER, check_chain, check_history, check_meant, described, if_member, key_of,
-    now, refused, verifies, words, writing,
+    ASKS_NEXT, HANDED_OVER, check_chain, check_meant, described, if_member, key_of, now, refused,
+    verifies, words, writing,
 };
 use crate::cli::address::chain_id;
 use crate::cli::failure::{Exit, Failure};
@@ -145,7 +146,7 @@ pub(in crate::cli) fn read_state_file(
     Ok(mark)
 }
 
-/// Raises or makes the watermark; says what was done.
+/// Raises the watermark, or makes it; says what was done.
 fn import(
     home: &Home,
     taken: &TakenState,
@@ -160,27 +161,7 @@ fn import(
     let recorded = match peek(&dir, chain, &id) {
         Ok(stored) => stored.record,
         Err(error) if matches!(error.fault, Fault::Missing) => {
-            let Some(mark) = found else {
-                return Err(Failure::refused(format!(
-                    "chain {chain}: the files say that this key has never signed; if that is really so, run \
-                     `cosigner state init --never-signed`. If it has signed, they were reset: find the real ones"
-                )));
-            };
-            if let Some(later) = last_replicated(taken, chain, key).filter(|it| mark.hrs() < *it) {
-                return Err(Failure::refused(format!(
-                    "chain {chain}: the files end at {}, and this disk has a signature of the key at {later}. Start this cosigner: the \
-                     others tell it what it has signed. If they are gone, run `cosigner state init --height H`, with a height that the \
-                     chain has not reached. Nothing was changed",
-                    mark.hrs()
-                )));
-            }
-            check_history(home, taken, (chain, &id), Some(mark.hrs()))?;
-            let record = Record::moved_in(mark, now());
-            writing(home, taken, || {
-                taken.before_making()?;
-                WatermarkFile::create(&dir, chain, &id, &record).map_err(refused)
-            })?;
-            return Ok(format!("began with {}{}", described(record.mark()), asks_next(taken)));
+            return create(home, taken, chain, key, found);
         }
         Err(error) => return Err(refused(error)),
     };
@@ -193,6 +174,9 @@ fn import(
             words(Some(hrs)),
             words(at)
         )));
+    }
+    if recorded.elsewhere().is_some() {
+        check_votes_seen(home, taken, (chain, &id), at)?;
     }
     // I1: at the height, round and step that is recorded already, both must name the same content.
     let merged = highest([recorded.mark().cloned(), found]);
@@ -226,6 +210,38 @@ fn import(
     })?;
     let before = described(recorded.mark());
     Ok(format!("raised\nbefore: {before}\nnow: {after}{}", asks_next(taken)))
+}
+
+/// Makes the watermark of a chain that has none here; says what was done.
+fn create(
+    home: &Home,
+    taken: &TakenState,
+    chain: &ChainId,
+    key: &PublicKey,
+    found: Option<Mark>,
+) -> Result<String, Failure> {
+    let Some(mark) = found else {
+        return Err(Failure::refused(format!(
+            "chain {chain}: the files say that this key has never signed; if that is really so, run \
+             `cosigner state init --never-signed`. If it has signed, they were reset: find the real ones"
+        )));
+    };
+    if let Some(later) = last_replicated(taken, chain, key).filter(|it| mark.hrs() < *it) {
+        return Err(Failure::refused(format!(
+            "chain {chain}: the files end at {}, and this disk has a signature of the key at {later}. Start this cosigner: the \
+             others tell it what it has signed. If they are gone, run `cosigner state init --height H`, with a height that the \
+             chain has not reached. Nothing was changed",
+            mark.hrs()
+        )));
+    }
+    check_written(home, taken, (chain, &key.id()), Some(mark.hrs()))?;
+    let record = Record::moved_in(mark, now());
+    writing(home, taken, || {
+        taken.before_making()?;
+        WatermarkFile::create(&home.watermarks(), chain, &key.id(), &record)
+            .map_err(|source| refused(home, chain, source))
+    })?;
+    Ok(format!("began with {}{}", described(record.mark()), asks_next(taken)))
 }
 
 fn asks_next(taken: &TakenState) -> String {

@@ -2,9 +2,10 @@
 
 use std::io::{self, IsTerminal as _};
 
+use super::remembered::{check_votes_seen, check_written};
 use super::{
-    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_history, check_meant, confirm,
-    height, key_of, now, refused, words,
+    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_meant, confirm, height, key_of,
+    now, refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
@@ -45,9 +46,6 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
     let (chain, height) = (&chain, args.height);
     let before = look(home, chain, &key, height)?;
-    if before.is_damaged {
-        check_history(home, &taken, (chain, &key), Record::floor(height, now()).hrs())?;
-    }
     let disk = judge_disk(home, &taken, chain, &key)?;
     // Whoever repairs a file, as a refusal has told him to, has not said that the other signer has stopped.
     let stays = |it: &Elsewhere| match disk {
@@ -59,6 +57,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let stays_handed_over = floor.elsewhere().is_some();
     let takes_back = before.elsewhere.is_some() && !stays_handed_over;
     check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
+    if before.is_damaged {
+        check_written(home, &taken, (chain, &key), floor.hrs())?;
+    } else if takes_back {
+        check_votes_seen(home, &taken, (chain, &key), floor.hrs())?;
+    }
     if takes_back && io::stdin().is_terminal() {
         let what = "was handed over to another signer, and this takes it back. If that one has stopped for good";
         confirm(format_args!("Chain {chain} {what}, type the chain id: "), chain.as_str())?;
@@ -198,7 +201,7 @@ fn write(
 ) -> Result<(), Failure> {
     let is_alone = taken.state.is_none();
     let after = if is_alone { above_lone_writes(home, chain, key) } else { 0 };
-    before_writing(taken)?;
+    before_writing(home, taken)?;
     WatermarkFile::raise(&home.watermarks(), chain, key, floor, after)
         .map_err(|source| refused(home, chain, source))?;
     if is_alone {

@@ -1,6 +1,6 @@
 //! `state reset`.
 
-use super::{confirm, key_of, now, refused, words};
+use super::{before_writing, confirm, key_of, now, refused, words};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
@@ -68,7 +68,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         ),
         chain.as_str(),
     )?;
-    taken.before_writing()?;
+    before_writing(home, &taken)?;
     if let Some(state) = &taken.state {
         // First, so that a watermark that begins anew never stands beside what Raft remembers.
         forget_in(state, chain, &id).map_err(|why| {

@@ -1,0 +1,60 @@
+//! What a node's history has against a state that its operator gives. The history may end early, so it only ever refuses.
+
+use super::export::last_replicated;
+use super::now;
+use crate::cli::Failure;
+use crate::history::{Event, History};
+use crate::home::{Home, TakenState, read_histories};
+use crate::types::{ChainId, Hrs, KeyId};
+use crate::watermark::list;
+
+/// Refuses to make the watermark of a node alone anew below what it has written before: nobody else knows what it has signed.
+pub(super) fn check_written(
+    home: &Home,
+    taken: &TakenState,
+    (chain, key): (&ChainId, &KeyId),
+    new: Option<Hrs>,
+) -> Result<(), Failure> {
+    let written = history(home, chain, key)?.last_written(chain).filter(|_| taken.state.is_none());
+    let Some(Event { height, round, step, .. }) = written else { return Ok(()) };
+    let new = new.map(|it| (it.height.get(), it.round.get(), u32::from(it.step.number())));
+    if new >= Some((height, round, step)) {
+        return Ok(());
+    }
+    Err(refusal(home, chain, &format!("it has signed at {height}/{round}/{step}")))
+}
+
+/// Refuses to take a chain back from another signer above `last`, if the chain's blocks have had a later vote of the key.
+pub(super) fn check_votes_seen(
+    home: &Home,
+    taken: &TakenState,
+    (chain, key): (&ChainId, &KeyId),
+    last: Option<Hrs>,
+) -> Result<(), Failure> {
+    // These are the cluster's own.
+    let replicated = taken.keys.get(chain).and_then(|key| last_replicated(taken, chain, key));
+    match history(home, chain, key)?.blocks(chain).vote_after(last.max(replicated)) {
+        Some(height) => {
+            Err(refusal(home, chain, &format!("block {height} has a vote of this validator")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// Empty if the chain has had another key here: the history does not tell keys apart.
+fn history(home: &Home, chain: &ChainId, key: &KeyId) -> Result<History, Failure> {
+    let mut stored = list(&home.watermarks())?.into_iter().flatten();
+    Ok(match stored.any(|it| it.chain == *chain && it.key != *key) {
+        true => History::default(),
+        false => History::new([chain], now(), &read_histories(home)),
+    })
+}
+
+fn refusal(home: &Home, chain: &ChainId, what: &str) -> Failure {
+    Failure::refused(format!(
+        "chain {chain}: this node remembers that {what}, and more may have been signed. Stop every other signer of the key for good, and \
+         give `cosigner state raise` (`state init`, if there is no watermark) a height that the chain has not reached. Only for a test \
+         network that starts again from its first block, remove {}/history-* instead. Nothing was changed",
+        home.state().display()
+    ))
+}

@@ -196,25 +196,61 @@ fn who_joins_or_comes_back_with_an_older_disk_keeps_to_the_ceiling() {
     signs(&mut asker, 101, 1);
 }
 
-/// What the refused start says is done for one chain, as for the other.
-#[test]
-fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() {
-    let (mut cluster, mut first) = started(Shape::file(1));
-    cluster.terminate(1);
-    let (home, file) = (cluster.home(1).to_owned(), cluster.directory().join("other.json"));
+/// Adds the chain `other-1` to a stopped node alone. Returns its validator and its key.
+fn add_other_chain(cluster: &Cluster) -> (Asker, PublicKey) {
+    let (home, file) = (cluster.home(1), cluster.directory().join("other.json"));
     let public = PublicKey::ed25519(key::write_throwaway(&file));
-    let mut second = Asker::listen_for("other-1");
-    second.verify_with(public.clone());
+    let mut asker = Asker::listen_for("other-1");
+    asker.verify_with(public.clone());
     let tables = format!(
         "\n[[chain]]\nid = \"other-1\"\nkey = {{ backend = \"file\", path = \"{}\" }}\npublic_key = \"{}\"\n\n[[validator]]\n\
          chain_id = \"other-1\"\naddress = \"{}\"\n",
         file.display(),
         public.base64(),
-        second.address()
+        asker.address()
     );
     let settings = fs::read_to_string(home.join("cosigner.toml")).unwrap();
     fs::write(home.join("cosigner.toml"), settings + &tables).unwrap();
-    done(&cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
+    done(cluster, 1, &["init", "--chain-id", "other-1", "--never-signed"]);
+    (asker, public)
+}
+
+#[test]
+fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_this_boot_has_not_seen() {
+    let (mut cluster, mut first) = started(Shape::file(1));
+    cluster.terminate(1);
+    let home = cluster.home(1).to_owned();
+    let [without, with] = ["without", "with"].map(|name| cluster.directory().join(name));
+    disk::copy(&home, &without);
+    let (mut second, _) = add_other_chain(&cluster);
+    disk::copy(&home, &with);
+    cluster.start(1);
+    signs(&mut second, 10, 1);
+    cluster.terminate(1);
+    cluster.reboot(1);
+    disk::copy(&without, &home);
+    cluster.start(1);
+    signs(&mut first, 10, 1);
+    cluster.terminate(1);
+
+    disk::copy(&with, &home);
+    done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
+    assert!(
+        refused_start(cluster.start_command(1, &home)).contains("--chain-id other-1 --height H")
+    );
+    done(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "20"]);
+    cluster.start(1);
+    refuses(&mut second, 10, 2);
+    signs(&mut second, 21, 1);
+}
+
+/// What the refused start says is done for one chain, as for the other.
+#[test]
+fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() {
+    let (mut cluster, mut first) = started(Shape::file(1));
+    cluster.terminate(1);
+    let home = cluster.home(1).to_owned();
+    let (mut second, public) = add_other_chain(&cluster);
     cluster.start(1);
     signs(&mut first, 10, 1);
     signs(&mut second, 10, 1);
@@ -818,10 +854,11 @@ fn the_operators_word_for_a_disk_on_one_machine_ends_what_another_machine_knew_o
     disk::copy(&image, &home);
     fs::rename(&away, &first).unwrap();
     start_on(&mut cluster, &first);
+    // Member 3 may have the signature through Raft, so a refusal alone would show nothing.
+    assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
     refuses(&mut asker, 20, 2);
 }
 
-/// Each start writes to the disk, so that it looks newer and newer.
 /// Members 1 and 3 are stopped, and the disk of 1 has forgotten two signatures.
 fn with_an_older_disk() -> Cluster {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
@@ -849,6 +886,7 @@ fn a_disk_that_went_back_is_not_trusted_whatever_commands_have_written_since() {
     }
 }
 
+/// Each start writes to the disk, so that it looks newer and newer.
 #[test]
 fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {
     let mut cluster = with_an_older_disk();

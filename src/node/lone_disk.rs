@@ -292,7 +292,15 @@ fn judge(
     home: &Home,
 ) -> Result<StateCurrent, LostWrites> {
     let lost = |chains| LostWrites { home: home.root().to_owned(), chains };
-    StateCurrent::alone(keys, written, disk).map_err(lost).inspect_err(|lost| lost.note(home))
+    let judged = StateCurrent::alone(keys, written, disk).or_else(|_| {
+        // A chain that nothing has seen in this boot has gone back with the others.
+        let mut written = written.clone();
+        for (name, seq) in disk {
+            written.entry(name.clone()).or_insert(seq.saturating_add(WRITES_OF_A_MARK));
+        }
+        StateCurrent::alone(keys, &written, disk)
+    });
+    judged.map_err(lost).inspect_err(|lost| lost.note(home))
 }
 
 fn ids(keys: &BTreeMap<ChainId, PublicKey>) -> BTreeMap<ChainId, KeyId> {

@@ -32,6 +32,8 @@ fn of_a_member_that_got_a_share_and_was_not_started_again() {
     let (new, address) = admit(&mut cluster);
     let copy = disk::snapshot(&mut cluster, new, ".", "before");
     without_reload(&cluster, new, || all_reshare(&cluster, &[new, 1, 2, 3], &["--add", &address]));
+    // Its watermarks do not give the copy away.
+    disk::copy(&cluster.home(new).join("state/watermarks"), &copy.join("state/watermarks"));
     asks_the_others(&mut cluster, new, &copy);
 }
 

@@ -132,6 +132,30 @@ fn around_a_whole_key_a_member_whose_state_is_lost_rejoins() {
 }
 
 #[test]
+fn the_leader_says_how_a_member_with_a_state_from_before_its_rejoin_gets_ready() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    sign(&mut asker, 1..=5);
+    let before = disk::snapshot(&mut cluster, 3, "state", "before");
+    let rejoin = |cluster: &mut Cluster| {
+        cluster.kill(3);
+        fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
+        typed(cluster.home(3), "rejoin", "rejoin");
+    };
+    rejoin(&mut cluster);
+    cluster.start(3);
+    cluster.wait_all_ready();
+    wait::until(PATIENCE, || cluster.log(3), || cluster.status(3)["role"] != "learner");
+    cluster.kill(3);
+    disk::put_back(&cluster, 3, &before);
+    cluster.start(3);
+    let is_said =
+        || [1, 2].iter().any(|id| cluster.log(*id).contains("`cosigner state rejoin` there again"));
+    wait::until(PATIENCE, || cluster.log(1), is_said);
+    rejoin(&mut cluster);
+    comes_back(cluster, asker);
+}
+
+#[test]
 fn a_member_rejoins_from_a_new_machine_with_its_keys_and_settings_alone() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     sign(&mut asker, 1..=5);

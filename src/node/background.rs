@@ -7,15 +7,18 @@ use std::time::Duration;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tracing::{debug, error, info};
+use tracing::{debug, error, info, warn};
 
 use super::event::{Event, RaftCommand};
-use crate::raft::{Leadership, Raft, Settled};
+use crate::raft::{Leadership, Raft, RaftError, Settled};
 use crate::signing::Input;
 use crate::types::{ChainId, Cluster, MemberId};
 
 /// How long to wait before trying again to make a re-added member a voter.
 const READMIT_AFTER: Duration = Duration::from_secs(1);
+
+const FORMER_STATE: &str = "this member has a state/ from before its `cosigner state rejoin`: it signs, but never learns of a leader. Stop it, \
+    move state/ out of its home, and run `cosigner state rejoin` there again";
 
 /// Least time between two proposals. Each costs every member a write and a sync on the disk that also holds the
 /// watermarks, and more CPU time than a signature. A chain's votes are seconds apart.
@@ -42,9 +45,14 @@ pub(super) async fn readmit_voters(
             for (member, raft_generation) in
                 generations.into_iter().filter(|(member, _)| members.contains(member))
             {
-                if let Err(why) = raft.admit(member, raft_generation).await {
-                    debug!(%member, raft_generation, %why, "a re-added member is not a voter yet");
-                    failed = true;
+                match raft.admit(member, raft_generation).await {
+                    Ok(()) => {}
+                    // No retry helps: that id must never vote again.
+                    Err(RaftError::OldGeneration { .. }) => warn!(%member, "{FORMER_STATE}"),
+                    Err(why) => {
+                        debug!(%member, raft_generation, %why, "a re-added member is not a voter yet");
+                        failed = true;
+                    }
                 }
             }
         }

@@ -79,9 +79,10 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
 /// What a reason means, and what to do where its line of `/readyz` does not say.
 const fn in_words(reason: NotReady) -> (&'static str, &'static str) {
     match reason {
-        NotReady::NoQuorum => {
-            ("no leader is known", "wait some seconds; if that lasts, read the log")
-        }
+        NotReady::NoQuorum => (
+            "no leader is known",
+            "wait some seconds; if that lasts, read the log, and that of a leader that others name",
+        ),
         NotReady::BelowThreshold => ("too few members can sign", "start those that are down"),
         NotReady::KeyUnavailable => ("a key cannot be used", "read the log"),
         NotReady::StateFailed => (

@@ -859,8 +859,23 @@ fn the_operators_word_for_a_disk_on_one_machine_ends_what_another_machine_knew_o
     refuses(&mut asker, 20, 2);
 }
 
-/// Members 1 and 3 are stopped, and the disk of 1 has forgotten two signatures.
-fn with_an_older_disk() -> Cluster {
+/// The image has missed so little that the writes of one command make up for it.
+#[test]
+fn a_disk_that_went_back_is_not_trusted_whatever_commands_have_written_since() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 2));
+    signs(&mut asker, 10, 1);
+    let image = disk::snapshot(&mut cluster, 1, "state", "image");
+    signs(&mut asker, 11, 1);
+    cluster.terminate(1);
+    disk::put_back(&cluster, 1, &image);
+    done(&cluster, 1, &["ceiling", "--height", "1000"]);
+    let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+    assert!(code == Some(3) && said.contains("gone back in time"), "{said}");
+}
+
+/// Each start writes to the disk, so that it looks newer and newer.
+#[test]
+fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     cluster.terminate(3);
     signs(&mut asker, 10, 1);
@@ -873,23 +888,6 @@ fn with_an_older_disk() -> Cluster {
     signs(&mut asker, 12, 1);
     cluster.terminate(1);
     disk::copy(&image, cluster.home(1));
-    cluster
-}
-
-#[test]
-fn a_disk_that_went_back_is_not_trusted_whatever_commands_have_written_since() {
-    let cluster = with_an_older_disk();
-    for ceiling in ["1000", "999", "998"] {
-        done(&cluster, 1, &["ceiling", "--height", ceiling]);
-        let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
-        assert!(code == Some(3) && said.contains("gone back in time"), "{said}");
-    }
-}
-
-/// Each start writes to the disk, so that it looks newer and newer.
-#[test]
-fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {
-    let mut cluster = with_an_older_disk();
     for _ in 0..8 {
         let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
         assert_eq!(code, Some(3), "{said}");

@@ -132,6 +132,21 @@ fn around_a_whole_key_a_member_whose_state_is_lost_rejoins() {
 }
 
 #[test]
+fn a_cluster_of_two_has_a_leader_again_after_each_has_rejoined() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 2));
+    for (id, height) in [(2, 5), (1, 6), (2, 7)] {
+        sign(&mut asker, height..=height);
+        cluster.kill(id);
+        fs::remove_dir_all(cluster.home(id).join("state")).unwrap();
+        typed(cluster.home(id), "rejoin", "rejoin");
+        cluster.start(id);
+        cluster.wait_all_ready();
+        wait_raft_follows(&cluster, id);
+        refuse(&mut asker, height);
+    }
+}
+
+#[test]
 fn the_leader_says_how_a_member_with_a_state_from_before_its_rejoin_gets_ready() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     sign(&mut asker, 1..=5);

@@ -111,11 +111,11 @@ pub(in crate::cli) fn write_joining(
     let batch = first_incarnation(member.id, listed.certificate, now.0)?;
     if identity.pin() == listed.certificate {
         // It has never signed anything, and can tell the others so.
-        write_later_state(&unfinished, batch, now)?;
+        write_state(&unfinished, batch, later_generation(now))?;
     } else {
         // The others know it by this certificate from now on, as after a renewal.
         write_file(&unfinished.certificate_key(), identity.to_bytes())?;
-        write_later_state(&unfinished, put_lost(batch), now)?;
+        write_state(&unfinished, put_lost(batch), later_generation(now))?;
         names.push("certificate.key".to_owned());
     }
     Keystore::create(&unfinished.keys(), member.id, &identity.to_bytes(), cluster, &[])
@@ -225,15 +225,22 @@ pub(in crate::cli) fn write_empty_state(
     certificate: CertificatePin,
     now: UnixMillis,
 ) -> Result<(), Failure> {
-    write_later_state(home, put_lost(first_incarnation(me, certificate, 1)?), now)
+    // One of two voters is no majority, and could admit no new one. It is in every majority, so the other may forget its votes.
+    let is_one_of_two = home.cluster()?.members().len() == 2;
+    let raft_generation = if is_one_of_two { FIRST_GENERATION } else { later_generation(now) };
+    write_state(home, put_lost(first_incarnation(me, certificate, 1)?), raft_generation)
 }
 
-/// The state of a member that the cluster did not begin with. The present time is its Raft generation: the other cosigners
-/// take a member with a later one for a new voter, and refuse an earlier one.
-fn write_later_state(home: &Home, first: Batch, now: UnixMillis) -> Result<(), Failure> {
+/// The Raft generation of a state that the cluster did not begin with: the other cosigners take a member with a later one for a new
+/// voter, and refuse an earlier one.
+fn later_generation(now: UnixMillis) -> u64 {
+    // Never the first, even if the clock was never set: that one would found a cluster of its own.
+    now.0.max(FIRST_GENERATION + 1)
+}
+
+fn write_state(home: &Home, first: Batch, raft_generation: u64) -> Result<(), Failure> {
     make_state(home)?;
     let state = Store::create(&home.state_db())?;
-    // Never the first generation, even if the clock was never set: that one would found a cluster of its own.
-    create_state(&state, now.0.max(FIRST_GENERATION + 1)).map_err(Failure::failed)?;
+    create_state(&state, raft_generation).map_err(Failure::failed)?;
     Ok(state.commit_blocking(first)?)
 }

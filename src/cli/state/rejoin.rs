@@ -12,7 +12,7 @@ const WORD: &str = "rejoin";
 /// For a lost disk or a replaced machine: put cosigner.toml, cluster.toml and the backup of
 /// keys/ into a home without state/, run this command, and start the node. It asks the others what this cosigner has
 /// signed, and takes the highest watermark that they know. It signs nothing until enough of them have answered;
-/// `/readyz` names those that are missing. In Raft it is a new member.
+/// `/readyz` names those that are missing.
 ///
 /// Stop the old machine for good first. Never do this while the state of another cosigner is lost, too: the
 /// others may then not know all that was signed, and the start is blocked or could sign something again.

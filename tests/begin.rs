@@ -334,7 +334,8 @@ fn a_ceiling_is_not_lifted_below_votes_that_were_seen_in_the_blocks() {
     let (code, said) = run(&home, &["state", "ceiling", "--clear"], "");
     assert!(code == 3 && said.contains("block 5 has a vote of this validator"), "{said}");
     told(&home, &["state", "raise", "--height", "8"], "");
-    told(&home, &["state", "ceiling", "--clear"], "");
+    let said = told(&home, &["state", "ceiling", "--clear"], "");
+    assert!(said.contains("also if it has not signed yet"), "{said}");
 }
 
 /// A 2-of-3 cluster that has signed height 5, is stopped, and has exported its state.

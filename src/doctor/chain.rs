@@ -99,7 +99,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
         return Finding::problem(
             CHAIN,
             format!("chain {id} is at {height}, and nothing is signed above the ceiling {ceiling}"),
-            "nothing in a handover; else run `cosigner state ceiling --clear`, if no other signer has taken over",
+            "nothing in a handover; else run `cosigner state ceiling --clear`, if no other signer has taken over, or was set up to",
         );
     }
     let Some(mark) = record.hrs().map(|hrs| hrs.height) else {

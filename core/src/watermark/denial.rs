@@ -93,7 +93,7 @@ fn above_ceiling(asked: Height, ceiling: Height) -> String {
     }
     format!(
         "height {asked} is above the ceiling {ceiling}, which was set with `cosigner state ceiling`; if this cluster is to sign \
-         on, stop all its cosigners; if another signer has signed above the ceiling, stop that one for good and run `cosigner \
+         on, stop all its cosigners, and for good every signer that was set up to take over; if one has signed, run `cosigner \
          state raise` with a height that the chain has not reached; then run `cosigner state ceiling --clear` on all of them"
     )
 }

@@ -21,8 +21,9 @@ use crate::watermark::{Record, Stored, WatermarkFile, peek};
 /// are enough, and a leader with one denies for all. A cosigner takes over the lowest ceiling that the others have. So to
 /// remove or raise it, stop all cosigners, run this on all of them, and only then start them.
 ///
-/// If another signer has signed above the ceiling, stop that one for good first, and run `cosigner state raise` on all
-/// cosigners, with a height that the chain has not reached. Then remove the ceiling.
+/// Before you remove or raise it, stop for good every signer that was set up to begin above it, also one that has not
+/// signed yet: it would sign the same heights. If one has signed, run `cosigner state raise` on all cosigners, too,
+/// with a height that the chain has not reached.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -86,8 +87,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let is_lifted = lifts(&record);
     if is_lifted {
         text.push_str(
-            "If another signer has signed above the former ceiling, run `cosigner state raise` before this cosigner starts, with a \
-             height that the chain has not reached.\n",
+            "WARNING: a signer that was set up to begin above the former ceiling would sign the same heights. Stop it for good before \
+             this cosigner starts, also if it has not signed yet. If it has signed, run `cosigner state raise`, too, with a height that \
+             the chain has not reached.\n",
         );
     }
     text.push_str(if_member(

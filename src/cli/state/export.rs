@@ -28,7 +28,7 @@ use crate::watermark::{
 /// use the file with the highest height, round and step.
 ///
 /// The chain then counts as handed over: this cosigner signs nothing for it until `state raise` or `state import` tells
-/// what was signed since. To go on after all, import the exported file.
+/// what was signed since. To go on after all, stop for good every signer that was given the file, and import it.
 ///
 /// A disk that was restored or copied has forgotten signatures. So this refuses if nothing proves that the disk of this
 /// cosigner is current, as after a reboot: start it once, so that it asks the others. Then stop all, and export from each

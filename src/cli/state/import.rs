@@ -199,7 +199,8 @@ fn import(
         })?;
         return Ok(format!(
             "{nothing}; this cosigner goes on above it{}. By this file nobody has signed since it was handed over. If another signer \
-             has: do not start this cosigner, and import the file of that signer",
+             has: do not start this cosigner, and import the file of that signer. One that was set up to take over must be stopped for \
+             good, also if it has not signed yet",
             asks_next(taken)
         ));
     };

@@ -94,7 +94,7 @@ const fn in_words(reason: NotReady) -> (&'static str, &'static str) {
         }
         NotReady::CeilingReached => (
             "a chain has reached its ceiling: nothing above it is signed",
-            "in a handover, nothing; clear the ceiling only if no other signer has taken over",
+            "in a handover, nothing; clear the ceiling only if no other signer has taken over, or was set up to",
         ),
         NotReady::NoValidator => {
             ("no validator can be reached", "start the validator, or repair the network to it")

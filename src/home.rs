@@ -12,6 +12,7 @@ mod load;
 mod lost_writes;
 mod member_list;
 mod noise_identity;
+mod start_count;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
 pub use approval::{Approval, Validators, read_approval, write_approval};
@@ -43,3 +44,4 @@ pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
+pub use start_count::StartCount;

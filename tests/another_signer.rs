@@ -244,6 +244,42 @@ fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_this_boot_has_not_see
     signs(&mut second, 21, 1);
 }
 
+/// The file of the chain that is out keeps the count of the older image, so that the newer one looks current for it.
+#[test]
+fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_was_out_in_this_boot() {
+    let (mut cluster, _first) = started(Shape::file(1));
+    cluster.terminate(1);
+    let (home, settings) = (cluster.home(1).to_owned(), cluster.home(1).join("cosigner.toml"));
+    let without = fs::read(&settings).unwrap();
+    let (mut second, _) = add_other_chain(&cluster);
+    let [monday, tuesday] = ["monday", "tuesday"].map(|name| cluster.directory().join(name));
+    for (image, height) in [(&monday, 10), (&tuesday, 20)] {
+        disk::copy(&home, image);
+        cluster.start(1);
+        signs(&mut second, height, 1);
+        cluster.terminate(1);
+    }
+    disk::copy(&monday, &home);
+    done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "25"]);
+    fs::write(&settings, without).unwrap();
+    for _ in 0..2 {
+        cluster.reboot(1);
+        cluster.start(1);
+        cluster.wait_ready(1);
+        cluster.terminate(1);
+    }
+
+    disk::copy(&tuesday, &home);
+    assert!(
+        refused_start(cluster.start_command(1, &home)).contains("--chain-id other-1 --height H")
+    );
+    done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "30"]);
+    done(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "30"]);
+    cluster.start(1);
+    refuses(&mut second, 20, 2);
+    signs(&mut second, 31, 1);
+}
+
 /// What the refused start says is done for one chain, as for the other.
 #[test]
 fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() {

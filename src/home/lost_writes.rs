@@ -26,7 +26,12 @@ pub fn note_lost_writes(home: &Home, lost: BTreeMap<String, u64>) -> io::Result<
     let mut noted = noted_lost_writes(home);
     noted.extend(lost);
     let text: String = noted.iter().map(|(name, seq)| format!("{name} {seq}\n")).collect();
-    let note = home.state().join(NOTE);
+    write_note(home, NOTE, &text)
+}
+
+/// Replaces a file in `state/`.
+pub(super) fn write_note(home: &Home, name: &str, text: &str) -> io::Result<()> {
+    let note = home.state().join(name);
     replace_private(&note, text.as_bytes())?;
     // Root may have run the command: whoever owns the home has to read this.
     let (owner, writer) = (metadata(home.state())?, metadata(&note)?);

@@ -11,7 +11,7 @@ use super::error::{KeepError, NodeError};
 use super::lost_writes::LostWrites;
 use super::watermark_files::{Files, hand_over, to_hand_over, unreadable};
 use crate::home::{
-    BootRecordPlaces, Home, Loaded, LoadedChain, note_lost_writes, noted_lost_writes,
+    BootRecordPlaces, Home, Loaded, LoadedChain, StartCount, note_lost_writes, noted_lost_writes,
 };
 use crate::signing::UnconfiguredChain;
 use crate::types::{ChainId, KeyId, PublicKey};
@@ -139,7 +139,9 @@ pub(super) fn leave_out(
     }
     record_each(keys, home, &disk, &written)?;
     hand_over(&home.watermarks(), keys, files, &older.into_keys().collect())?;
-    record_each(keys, home, &Files::read(&home.watermarks())?.sequences(0), &written)
+    record_each(keys, home, &Files::read(&home.watermarks())?.sequences(0), &written)?;
+    count_start(home);
+    Ok(())
 }
 
 /// Records only what no boot record has seen `written` yet: another home of this machine may sign with a key since, and write its own.
@@ -211,7 +213,38 @@ fn writes_known(places: &BootRecordPlaces, home: &Home) -> BTreeMap<String, u64>
             }
         }
     }
+    if let Some(start) = StartCount::forgotten(home, places) {
+        note_all_as_older(home, &start, &mut writes);
+    }
     writes
+}
+
+/// The disk is from before a start in this boot. So each of its watermarks may have forgotten signatures, also one of a chain that
+/// this start did not serve, or had never heard of.
+fn note_all_as_older(home: &Home, start: &StartCount, writes: &mut BTreeMap<String, u64>) {
+    let Ok(files) = Files::read(&home.watermarks()) else { return };
+    let mut lost = files.sequences(0);
+    lost.remove(INCARNATIONS);
+    for (name, seq) in &mut lost {
+        *seq = seq.saturating_add(WRITES_OF_A_MARK).max(writes.get(name).copied().unwrap_or(0));
+    }
+    writes.extend(lost.clone());
+    // From then on the notes refuse the disk, until each chain is raised.
+    if let Err(why) = note_lost_writes(home, lost).and_then(|()| start.write(home)) {
+        warn!(%why, "after a reboot, nothing will know that this disk has gone back in time");
+    }
+}
+
+/// Every image of the disk from before is an older one from now on. Call it when the chains that are not served have their marks.
+fn count_start(home: &Home) {
+    let places = BootRecordPlaces::of(home, None);
+    // What could not be noted must go on showing.
+    if !home.watermarks().is_dir() || StartCount::forgotten(home, &places).is_some() {
+        return;
+    }
+    if let Err(why) = StartCount::count(home, &places, sequence_at(wall())) {
+        warn!(%why, "this start was not counted: an older disk is noticed only for the chains that it serves");
+    }
 }
 
 /// Refuses if a node alone signs with one of these keys, and keeps its boot record elsewhere. The own locks are taken first: of
@@ -292,15 +325,7 @@ fn judge(
     home: &Home,
 ) -> Result<StateCurrent, LostWrites> {
     let lost = |chains| LostWrites { home: home.root().to_owned(), chains };
-    let judged = StateCurrent::alone(keys, written, disk).or_else(|_| {
-        // A chain that nothing has seen in this boot has gone back with the others.
-        let mut written = written.clone();
-        for (name, seq) in disk {
-            written.entry(name.clone()).or_insert(seq.saturating_add(WRITES_OF_A_MARK));
-        }
-        StateCurrent::alone(keys, &written, disk)
-    });
-    judged.map_err(lost).inspect_err(|lost| lost.note(home))
+    StateCurrent::alone(keys, written, disk).map_err(lost).inspect_err(|lost| lost.note(home))
 }
 
 fn ids(keys: &BTreeMap<ChainId, PublicKey>) -> BTreeMap<ChainId, KeyId> {

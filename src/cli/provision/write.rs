@@ -9,7 +9,7 @@ use super::{Cosigner, NewKey, home_of};
 use crate::cli::Failure;
 use crate::config::{NewChain, NewHome, NewNode, render_cluster};
 use crate::home::{
-    Home, NoiseIdentityError, put_incarnation, put_lost, put_owner, read_noise_identity,
+    Home, NoiseIdentityError, StartCount, put_incarnation, put_lost, put_owner, read_noise_identity,
 };
 use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
@@ -177,6 +177,7 @@ pub(in crate::cli) fn write_alone(home: &Home, key: &NewKey<'_>) -> Result<PeerI
     let unfinished = Home::new(&out.unfinished);
     make_state(&unfinished)?;
     write_watermark(&unfinished, &key.args.chain_id, &key.public_key, &key.record)?;
+    StartCount::first().and_then(|first| first.write(&unfinished)).map_err(Failure::failed)?;
     write_file(&unfinished.cosigner_toml(), settings.render().as_bytes())?;
     let mut names = vec!["state".to_owned()];
     if is_new {

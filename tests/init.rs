@@ -55,7 +55,10 @@ fn makes_the_home_of_a_node_alone_that_is_fit_to_start_as_it_is() {
     }
     let inside = ["cosigner.toml", "identity.json", "state"];
     assert_eq!(names(home(&ceremony).root()), inside.map(str::to_owned).into());
-    assert_eq!(names(&home(&ceremony).state()), ["watermarks".to_owned()].into());
+    assert_eq!(
+        names(&home(&ceremony).state()),
+        ["last_start", "watermarks"].map(str::to_owned).into()
+    );
     private(home(&ceremony).root(), 4);
     let summary = check(&ceremony).done();
     for says in ["signs alone", "whole key (file) can be used", "watermark 12345/2/3"] {

@@ -469,6 +469,20 @@ fn a_late_state_with_another_block_leaves_none_to_sign_at_its_step() {
 }
 
 #[test]
+fn a_chain_does_not_come_back_with_its_own_export_of_a_raised_watermark() {
+    let (mut cluster, _asker) = started(Shape::file(1));
+    cluster.terminate(1);
+    told(cluster.home(1), &["state", "raise", "--height", "20"], "");
+    let file = cluster.directory().join("state.json").display().to_string();
+    told(cluster.home(1), &["state", "export", "--out", &file], "");
+    cluster.start(1);
+    wait_proven(&cluster, 1);
+    let (code, said) = run(cluster.home(1), &["begin", "--state-file", &file], "");
+    assert!(code == 2 && said.contains("may be the export of these cosigners"), "{said}");
+    told(cluster.home(1), &["begin", "--state-height", "20"], "");
+}
+
+#[test]
 fn a_chain_does_not_come_back_with_its_own_export() {
     let (mut cluster, mut asker) = started(Shape::file(1));
     signs(&mut asker, 5);

@@ -9,7 +9,7 @@ use super::state::{Program, check_meant, height, now, read_state_file};
 use super::{Failure, note, print};
 use crate::cli::change::approve::is_confirmed;
 use crate::config::Overrides;
-use crate::custody::{LastSigned, WayBack};
+use crate::custody::{LastSigned, NotTheLast, WayBack};
 use crate::home::{Home, consensus_keys};
 use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest, Withdrawal};
 use crate::ops::{Comparison, LaterVote, get_from};
@@ -70,10 +70,18 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let last = LastSigned::of(&chain, &args.mark(home, &chain, &key)?);
     let is_unreached = args.state_height.is_some();
     check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref(), is_unreached)?;
-    let stored = peek(&home.watermarks(), &chain, &key.id());
-    let is_handed_over =
-        stored.is_ok_and(|it| it.record.elsewhere() == Some(Elsewhere::HandedOver));
-    if is_handed_over && home.cluster_toml().exists() {
+    let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|it| it.record);
+    let exported = record.filter(|it| it.elsewhere() == Some(Elsewhere::HandedOver));
+    // The node takes every floor for the operator's word: only here is it known to come from a file.
+    let is_own_floor = |own: &Record| is_floor(last.hrs) && own.hrs() == Some(last.hrs);
+    if !is_unreached && exported.as_ref().is_some_and(is_own_floor) {
+        return Err(Failure::usage(format!(
+            "{} is not approved: {}",
+            last.hrs,
+            NotTheLast::OwnExport
+        )));
+    }
+    if exported.is_some() && home.cluster_toml().exists() {
         note(format_args!(
             "this chain was handed over: approve on ALL other cosigners, also after it has begun. None follows by itself"
         ));

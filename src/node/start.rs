@@ -639,7 +639,7 @@ fn hello(cluster: &Cluster, incarnation: Incarnation) -> Hello {
 
 /// The newest signature of a chain's key that Raft has replicated, as soon as Raft runs.
 fn replica(raft: watch::Receiver<Option<Raft>>) -> Replica {
-    Box::new(move |chain, key, from| raft.borrow().as_ref()?.settled_from(chain, key, from))
+    Box::new(move |chain, key, from| raft.borrow().as_ref()?.settled(chain, key, from))
 }
 
 fn deferred_work(

@@ -171,13 +171,8 @@ impl Raft {
         ignored
     }
 
-    /// The newest settled signature that has been applied here. A hint: verify it before use.
-    pub fn settled(&self, chain: &ChainId, key: &KeyId) -> Option<Settled> {
-        self.settled_from(chain, key, None)
-    }
-
-    /// The same, unless it is below this H/R/S: then nothing is copied.
-    pub fn settled_from(&self, chain: &ChainId, key: &KeyId, from: Option<Hrs>) -> Option<Settled> {
+    /// The newest settled signature that has been applied here, unless it is below `from`. A hint: verify it before use.
+    pub fn settled(&self, chain: &ChainId, key: &KeyId, from: Option<Hrs>) -> Option<Settled> {
         self.shared.view.settled(chain, key, from)
     }
 

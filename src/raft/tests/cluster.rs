@@ -213,7 +213,7 @@ async fn status(raft: &Raft, reached: impl Fn(RaftStatus) -> bool) -> RaftStatus
 }
 
 pub(super) async fn has(raft: &Raft, entry: &Settled) {
-    status(raft, |_| raft.settled(&entry.chain, &entry.key).as_ref() == Some(entry)).await;
+    status(raft, |_| raft.settled(&entry.chain, &entry.key, None).as_ref() == Some(entry)).await;
 }
 
 #[tokio::test]
@@ -271,7 +271,7 @@ async fn a_restart_keeps_vote_log_and_signatures() {
     // Alone, so that nothing can come from the others.
     let raft = cluster.start(1).await;
     let after = raft.status();
-    assert_eq!(raft.settled(&entries[4].chain, &key()), Some(entries[4].clone()));
+    assert_eq!(raft.settled(&entries[4].chain, &key(), None), Some(entries[4].clone()));
     assert!(after.term >= before[0].term, "{after:?} after {before:?}");
     assert!(after.last_log >= before[0].last_log, "{after:?} after {before:?}");
     let again = vec![raft, cluster.start(2).await, cluster.start(3).await];
@@ -305,7 +305,7 @@ async fn a_follower_that_was_away_catches_up_by_snapshot() {
         cluster.unplug(number);
     }
     let late = cluster.start(3).await;
-    assert_eq!(late.settled(&elsewhere.chain, &key()), Some(elsewhere));
+    assert_eq!(late.settled(&elsewhere.chain, &key(), None), Some(elsewhere));
 }
 
 #[tokio::test]

@@ -34,6 +34,6 @@ async fn settled_signatures_are_found_on_the_disk_of_a_stopped_member_and_forgot
     replicate(&rafts, &settled("chain-1", 2, 1)).await;
     for raft in &rafts {
         has(raft, &settled("chain-1", 2, 1)).await;
-        assert_eq!(raft.settled(&chain("chain-2"), &key()), Some(elsewhere.clone()));
+        assert_eq!(raft.settled(&chain("chain-2"), &key(), None), Some(elsewhere.clone()));
     }
 }

@@ -126,7 +126,7 @@ impl Context {
     pub(crate) fn coordinate(&mut self, chain: &ChainId, request: SigningRequest) {
         let asked = request.fields.hrs();
         // Only a signature that could answer the request is worth its verification.
-        self.learn_replicated(chain, Some(asked), |replicated| replicated == asked);
+        self.learn_replicated(chain, Some(asked));
         self.observe_height(chain, asked.height);
         let (coordinator, present) = self.coordinating();
         coordinator.take_request(chain, request, present);
@@ -167,23 +167,18 @@ impl Context {
         if !self.participant.is_far_ahead(chain, asked) {
             return;
         }
-        self.learn_replicated(chain, None, |_| true);
+        self.learn_replicated(chain, None);
         if let Some(settled) = self.coordinator.settled(chain) {
             self.participant.observe(chain, settled);
         }
     }
 
-    /// Learns the latest signature that Raft has replicated, if it is new here and wanted.
-    fn learn_replicated(
-        &mut self,
-        chain: &ChainId,
-        from: Option<Hrs>,
-        is_wanted: impl FnOnce(Hrs) -> bool,
-    ) {
+    /// Learns the latest signature that Raft has replicated, if it is new here; with `only_at`, only one at that H/R/S.
+    fn learn_replicated(&mut self, chain: &ChainId, only_at: Option<Hrs>) {
         let Some(key) = self.keys.get(chain) else { return };
-        let Some(replicated) = (self.replica)(chain, &key.id, from) else { return };
+        let Some(replicated) = (self.replica)(chain, &key.id, only_at) else { return };
         let known = self.coordinator.settled(chain).map(|settled| settled.fields().hrs());
-        if replicated.hrs().is_ok_and(|hrs| Some(hrs) > known && is_wanted(hrs))
+        if replicated.hrs().is_ok_and(|hrs| Some(hrs) > known && only_at.is_none_or(|at| at == hrs))
             && let Some(verified) = verified::replicated(key, &replicated)
         {
             self.coordinator.learn(chain, verified);

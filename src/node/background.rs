@@ -17,6 +17,7 @@ use crate::types::{ChainId, Cluster, MemberId};
 /// How long to wait before trying again to make a re-added member a voter.
 const READMIT_AFTER: Duration = Duration::from_secs(1);
 
+/// What the leader says of a member with an earlier Raft generation than the one that votes.
 const FORMER_STATE: &str = "this member has a state/ from before its `cosigner state rejoin`: it signs, but never learns of a leader. Stop it, \
     move state/ out of its home, and run `cosigner state rejoin` there again";
 

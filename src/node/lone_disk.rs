@@ -108,7 +108,8 @@ pub fn leave_out_all(home: &Home) -> Result<bool, NodeError> {
 }
 
 /// Writes down that a node alone does not serve these chains any more, and updates the boot record: no copy of its disk from
-/// before brings them back, and what had gone back in time is still refused when it is served, or exported.
+/// before brings them back, and what had gone back in time is still refused when it is served, or exported. Every start comes here,
+/// also one that leaves nothing out, and is counted at the end.
 pub(super) fn leave_out(
     keys: &BTreeSet<(ChainId, KeyId)>,
     home: &Home,

@@ -1,5 +1,6 @@
 //! Raft ids. A member that lost its state must not return under an id that has already voted. An id
-//! therefore consists of the member's number and the Raft generation of its state.
+//! therefore consists of the member's number and the Raft generation of its state. Only in a cluster of two it may: the other one is in
+//! every majority.
 
 use super::RaftError;
 use super::types::META;
@@ -58,7 +59,7 @@ impl RaftId {
 }
 
 /// Prepares a new store for Raft. All members of a new cluster have generation 1. A member that
-/// lost its state takes a generation that it never had.
+/// lost its state takes a generation that it never had, unless the cluster has two members.
 /// Fails with [`RaftError::StateExists`] if the store was prepared before.
 pub fn create_state(store: &Store, raft_generation: u64) -> Result<(), RaftError> {
     if raft_generation == 0 || raft_generation > u64::MAX >> MEMBER_BITS {

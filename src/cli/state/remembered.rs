@@ -1,4 +1,4 @@
-//! What a node's history has against a state that its operator gives. The history may end early, so it only ever refuses.
+//! Checks a state that the operator gives against the node's history. That may lack the newest votes, so it can only refuse a state.
 
 use super::export::last_replicated;
 use super::now;
@@ -24,7 +24,7 @@ pub(super) fn check_written(
     Err(refusal(home, chain, &format!("it has signed at {height}/{round}/{step}")))
 }
 
-/// Refuses to take a chain back from another signer above `last`, if the chain's blocks have had a later vote of the key.
+/// Refuses to take a chain back from another signer if this node has seen a vote of the key in a block, later than `last`.
 pub(super) fn check_votes_seen(
     home: &Home,
     taken: &TakenState,

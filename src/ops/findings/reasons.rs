@@ -81,7 +81,7 @@ const fn in_words(reason: NotReady) -> (&'static str, &'static str) {
     match reason {
         NotReady::NoQuorum => (
             "no leader is known",
-            "wait some seconds; if that lasts, read the log, and that of a leader that others name",
+            "wait some seconds; if that lasts, read the log here and on the other members",
         ),
         NotReady::BelowThreshold => ("too few members can sign", "start those that are down"),
         NotReady::KeyUnavailable => ("a key cannot be used", "read the log"),

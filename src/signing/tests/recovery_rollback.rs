@@ -261,7 +261,7 @@ fn signed_without_y(cluster: &mut Cluster) -> ([Disk; 2], Settled) {
     (old, cluster.nodes[&x].replicated[0].clone())
 }
 
-/// Beyond what is promised: the operator vouches for a disk that is old, while the only other signer is gone.
+/// Beyond what is promised: an old disk counts as proven, as after a false `state trust-disk`, while the only other signer is gone.
 #[test]
 fn a_member_gives_nothing_against_a_replicated_signature_in_which_it_took_no_part() {
     for (mut cluster, asked) in both_kinds().into_iter().zip([m(2), prevote(4, 2, 6)]) {

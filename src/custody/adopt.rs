@@ -54,7 +54,7 @@ pub struct PublicShard {
     last_signed: Option<Hrs>,
     /// What its operator says instead.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) past: Option<Past>,
+    past: Option<Past>,
     /// The algorithm of a key that stays whole.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     whole: Option<String>,
@@ -174,6 +174,10 @@ impl Shard {
 }
 
 impl PublicShard {
+    pub(super) fn past(&self) -> Option<Past> {
+        self.past.max(self.last_signed.map(Past::UpTo))
+    }
+
     fn of(public_key: &PublicKey, past: Option<Past>) -> Self {
         let (last_signed, past) = match past {
             Some(Past::UpTo(hrs)) => (Some(hrs), None),
@@ -193,8 +197,7 @@ impl PublicShard {
 
 /// The most that any member knows to be signed.
 fn past_of(shards: &BTreeMap<MemberId, PublicShard>) -> Result<Past, CustodyError> {
-    let past = |shard: &PublicShard| shard.past.max(shard.last_signed.map(Past::UpTo));
-    shards.values().filter_map(past).max().ok_or(CustodyError::NeverSigned)
+    shards.values().filter_map(PublicShard::past).max().ok_or(CustodyError::NeverSigned)
 }
 
 /// The key that all name.

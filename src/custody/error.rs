@@ -119,6 +119,12 @@ pub enum CustodyError {
          `cosigner state show` on each member says whether it signs"
     )]
     DoesNotWait(ChainId),
+    #[error(
+        "an earlier run has given the key of chain {0} an earlier state, and broke off. It is not finished now: the key would sign from \
+         there at once. Stop the old signer and the validator's node, and repeat that run with its own files. Then give the old \
+         signer's last state to `cosigner begin` on each cosigner, before the node starts"
+    )]
+    EarlierState(ChainId),
     /// A shard has changed since the leader asked, or was forgotten in a restart.
     #[error("has not the shard that it had: import its shard again")]
     OtherShard,

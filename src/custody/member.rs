@@ -18,6 +18,7 @@ use super::secret::Bytes;
 use crate::frost::dkg::DkgError;
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
+use crate::watermark::Record;
 
 pub trait Peers: Send + Sync {
     /// Asks another member. An error says why there is no answer.
@@ -68,6 +69,14 @@ pub trait Vault: Send + Sync {
 
     /// The record of what this member has signed, if there is one.
     fn marks(&self, chain: &ChainId) -> impl Future<Output = Result<Option<Bytes>, String>> + Send;
+
+    /// The watermark of a key that is held, also before it is in the member list.
+    fn record(
+        &self,
+        _: &ClusterKey,
+    ) -> impl Future<Output = Result<Option<Record>, String>> + Send {
+        ready(Ok(None))
+    }
 
     /// Takes over the records of others, and gives no shares before this generation any more. When this returns it is
     /// durable.

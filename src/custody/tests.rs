@@ -20,6 +20,7 @@ use crate::signing::tests::TestRng;
 use crate::types::{
     self, Algorithm, CertificatePin, ChainId, Cluster, ClusterKey, MemberId, Threshold,
 };
+use crate::watermark::Record;
 
 type Process = Member<Net, Disk>;
 
@@ -403,6 +404,10 @@ impl Vault for Disk {
     async fn marks(&self, _: &ChainId) -> Result<Option<Bytes>, String> {
         let gone = self.1.upgrade().unwrap().gone();
         self.with(|_| Some(Bytes(serde_json::to_vec(&gone).unwrap())))
+    }
+
+    async fn record(&self, _: &ClusterKey) -> Result<Option<Record>, String> {
+        self.with(|kept| Some(kept.begins_above?.record(None, types::UnixMillis(1))))
     }
 
     async fn take_over(&self, _: &ChainId, records: Vec<Bytes>, _: u32) -> Result<(), String> {

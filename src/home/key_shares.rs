@@ -91,8 +91,12 @@ impl RunningHome {
     /// What was signed with a chain's key, as its file has it; `None` without one.
     pub fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, String> {
         let cluster = self.home.cluster().map_err(text)?;
-        let Some(key) = cluster.keys().get(chain) else { return Ok(None) };
-        recorded(&self.home, chain, &key.public_key.id())
+        cluster.keys().get(chain).map_or(Ok(None), |key| self.watermark_of(key))
+    }
+
+    /// The same of a key that need not be in the member list.
+    pub fn watermark_of(&self, key: &ClusterKey) -> Result<Option<Stored>, String> {
+        recorded(&self.home, &key.chain, &key.public_key.id())
     }
 
     /// What others that are new to a chain may take over from this member's settings of it.

@@ -222,6 +222,11 @@ impl Vault for HomeVault {
         stored.map(|it| it.to_bytes().map(Bytes).map_err(text)).transpose()
     }
 
+    async fn record(&self, key: &ClusterKey) -> Result<Option<Record>, String> {
+        let key = key.clone();
+        Ok(self.blocking(move |home, _| home.watermark_of(&key)).await?.map(|it| it.record))
+    }
+
     async fn take_over(
         &self,
         chain: &ChainId,

@@ -6,10 +6,11 @@ use super::lead::{FINISHING, Members, Say, say_what_is_left};
 use super::{Member, Peers, Vault, lock, unexpected};
 use crate::custody::adopt::{split_elsewhere, whole_elsewhere};
 use crate::custody::holders::Holders;
-use crate::custody::{Adoption, Call, CallReply, CustodyError, Past, Proposal, PublicShard, Shard};
+use crate::custody::{
+    Adoption, Call, CallReply, CustodyError, Generation, Past, Proposal, PublicShard, Shard,
+};
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
-use crate::watermark::Stored;
 
 /// The states of another program that come after the shares were made.
 const EARLIER_STATE: &str = "an earlier run has made the shares, above the states that it was given. If the other program has signed \
@@ -23,7 +24,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
     pub async fn adopt(&self, shard: Shard, say: Say<'_>) -> Result<Adoption, CustodyError> {
         let (chain, kept, brought) = shard.open(self.me)?;
         let (public_key, is_whole) = (kept.public.public_key.clone(), kept.share.is_none());
-        let is_to_wait = kept.public.past == Some(Past::ToldLater);
+        let past = kept.public.past();
         let is_it = |key: &ClusterKey| {
             key.threshold.is_none() == is_whole
                 && key.public_key.as_bytes() == public_key.0.as_slice()
@@ -52,22 +53,10 @@ impl<P: Peers, V: Vault> Member<P, V> {
             && all.holdings.values().any(|holding| holding.in_force.is_some())
         {
             let latest = all.latest().ok_or(CustodyError::ImportedWhileStopped)?;
-            // A watermark that is in use is not raised from here.
-            say(EARLIER_STATE.to_owned());
-            let key = match listed {
-                Some(listed) if all.is_finished(latest) => listed.clone(),
-                _ => {
-                    say(FINISHING.to_owned());
-                    self.complete(&chain, latest, &BTreeSet::new(), say).await?
-                }
-            };
-            if !is_it(&key) {
+            if !all.local.held.get(&latest).is_some_and(is_it) {
                 return Err(CustodyError::HasKey(chain));
             }
-            if is_to_wait && !self.awaits_begin(&chain).await? {
-                return Err(CustodyError::DoesNotWait(chain));
-            }
-            return Ok(Adoption::Done(key));
+            return self.finish_import(all, latest, past, say).await.map(Adoption::Done);
         }
 
         let (shards, missing) = self.shards_of_all(&chain, &local.cluster.signers()).await?;
@@ -89,9 +78,37 @@ impl<P: Peers, V: Vault> Member<P, V> {
         Ok(Adoption::Done(self.complete(&chain, generation, &BTreeSet::new(), say).await?))
     }
 
-    async fn awaits_begin(&self, chain: &ChainId) -> Result<bool, CustodyError> {
-        let stored = self.marks(chain).await?.and_then(|bytes| Stored::from_bytes(&bytes.0));
-        Ok(stored.is_some_and(|it| it.record.awaits_begin()))
+    /// An earlier run has put these shares in force, on all members or some. A watermark that is in use is not raised from here.
+    async fn finish_import(
+        &self,
+        all: &Members,
+        latest: Generation,
+        past: Option<Past>,
+        say: Say<'_>,
+    ) -> Result<ClusterKey, CustodyError> {
+        let key = all.local.held.get(&latest).ok_or(CustodyError::Leaves)?;
+        let chain = key.chain.clone();
+        let is_covered = async |past: Past| {
+            self.check_proven(&all.local)?;
+            let own = self.vault.record(key).await.map_err(CustodyError::Vault)?;
+            Ok::<_, CustodyError>(own.is_some_and(|own| Past::of(&own) >= past))
+        };
+        if all.is_finished(latest) {
+            if past == Some(Past::ToldLater) && !is_covered(Past::ToldLater).await? {
+                return Err(CustodyError::DoesNotWait(chain));
+            }
+            say(EARLIER_STATE.to_owned());
+            return Ok(key.clone());
+        }
+        // I2: the key signs as soon as that run is finished, from the state that it was given.
+        if let Some(past) = past
+            && !is_covered(past).await?
+        {
+            return Err(CustodyError::EarlierState(chain));
+        }
+        say(EARLIER_STATE.to_owned());
+        say(FINISHING.to_owned());
+        self.complete(&chain, latest, &BTreeSet::new(), say).await
     }
 
     /// Has all members list a whole key, once each has it from its own operator.

@@ -85,6 +85,44 @@ async fn a_key_that_an_earlier_run_has_given_a_state_is_not_taken_to_wait() {
     assert_eq!(again, Err(CustodyError::DoesNotWait(chain())));
 }
 
+/// Wherever a member dies while the shares are put in force.
+#[tokio::test]
+async fn an_import_that_broke_off_is_not_finished_for_a_later_state_or_another_key() {
+    let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));
+    let own = |of: u16, past| shard(&dealt, of, of, 2, past);
+    let mut tried = 0;
+    for steps in 0.. {
+        let world = World::new(None, 3, 1);
+        for of in 1..=2 {
+            import(&world, of, own(of, at(5))).await.unwrap();
+        }
+        *world.fuse.lock().unwrap() = Some(steps);
+        if matches!(import(&world, 3, own(3, at(5))).await, Ok(Adoption::Done(_))) {
+            break;
+        }
+        world.start_all();
+        let lists = |member: &MemberId| generation(&world.disks[member].lock().unwrap().cluster);
+        let behind = || world.disks.keys().filter(|it| lists(it).is_none()).count();
+        let before = behind();
+        if before == 0 || before == 3 {
+            continue;
+        }
+        tried += 1;
+        for of in 1..=3 {
+            for later in [at(6), Some(Past::ToldLater)] {
+                let refused = import(&world, of, own(of, later)).await;
+                assert_eq!(refused, Err(CustodyError::EarlierState(chain())));
+            }
+            let refused = import(&world, of, shard(&other, of, of, 2, at(5))).await;
+            assert_eq!(refused, Err(CustodyError::HasKey(chain())));
+        }
+        assert_eq!(behind(), before);
+        assert!(matches!(import(&world, 1, own(1, at(5))).await, Ok(Adoption::Done(_))));
+        assert_eq!(behind(), 0);
+    }
+    assert!(tried > 0);
+}
+
 #[tokio::test]
 async fn shards_that_do_not_fit_are_refused_before_anything_is_stored() {
     let (dealt, other) = (dealt(7, 2, 3), dealt(8, 2, 3));

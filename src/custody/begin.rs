@@ -164,7 +164,8 @@ impl BeginReplies {
     /// Those that have begun, and would sign again what the old signer has by this state. None if one is past it: then the chain is.
     /// A height that the chain has not reached says nothing of what was signed.
     pub fn begun_below(&self, last: &Mark) -> Vec<MemberId> {
-        let is_past = self.0.values().any(|it| it.has_begun && it.last_known > Some(last.hrs()));
+        let signed = self.0.values().filter(|it| it.has_begun).filter_map(|it| it.last_known);
+        let is_past = signed.filter(|hrs| !is_floor(*hrs)).any(|hrs| hrs > last.hrs());
         let is_below = |it: &BeginReply| match it.stored() {
             Some(stored) => !covers(&stored.record, last),
             None => it.last_known < Some(last.hrs()),
@@ -364,6 +365,26 @@ mod tests {
         assert_eq!(approve(&other, replies([])), Ok(unknown.clone()));
         let anew = ApprovedStates::default().approve(&chain(), one, None, &replies([other]));
         assert_eq!(anew, Ok(unknown));
+    }
+
+    #[test]
+    fn a_floor_of_one_member_does_not_hide_those_that_have_begun_below_a_late_state() {
+        let at = |height| {
+            Mark::bytes_unknown(Hrs { round: Round::new(0).unwrap(), ..up_to(height).hrs })
+        };
+        let below = |third: Record| {
+            let reply = |(id, own)| {
+                let key = KeyId::from_bytes([7; 32]);
+                (
+                    MemberId::new(id).unwrap(),
+                    ApprovedStates::default().reply(&chain(), key, own, true),
+                )
+            };
+            let all = [(2, Record::moved_in(at(5), NOW)), (3, third)];
+            BeginReplies(all.map(reply).into()).begun_below(&at(7))
+        };
+        assert_eq!(below(Record::moved_in(at(9), NOW)), []);
+        assert_eq!(below(Record::floor(Height::new(9).unwrap(), NOW)), [MemberId::new(2).unwrap()]);
     }
 
     #[test]

@@ -50,8 +50,11 @@ impl fmt::Display for LostWrites {
              for each of these chains, with a height H that it has not reached:"
         )?;
         for (chain, why) in &self.chains {
-            // A file that is gone is made, one that is older raised.
-            let verb = if matches!(why, Unproven::Gone { .. }) { "init" } else { "raise" };
+            // No count of writes is told: that of a note on the disk is only an upper bound.
+            let (verb, why) = match why {
+                Unproven::Gone { .. } => ("init", "its watermark cannot be read"),
+                _ => ("raise", "its watermark may be older than what was signed"),
+            };
             let chain = shell(chain.as_str());
             write!(
                 f,

@@ -314,6 +314,7 @@ fn a_chain_that_nobody_serves_any_more_comes_back_with_its_watermark() {
         remove(&ceremony, id, SECOND);
         let summary = ceremony.check(id).done();
         assert!(summary.contains(&format!("chain {SECOND}: not served by this node")), "{summary}");
+        assert!(summary.contains("NOT handed over yet"), "{summary}");
     }
     fs::write(ceremony.home(1).join("cosigner.toml"), &served[0]).unwrap();
     assert!(ceremony.check(1).done().contains("watermark 9000/max"));

@@ -599,6 +599,7 @@ fn the_only_chain_of_a_node_alone_comes_back_only_with_what_was_signed_since() {
     let with = fs::read_to_string(&path).unwrap();
     fs::write(&path, "").unwrap();
     for says in [true, false] {
+        assert_eq!(done(&cluster, 1, &["show"]).contains("handed over"), !says);
         let stopped = cluster.start_command(1, cluster.home(1)).output().unwrap();
         let said = String::from_utf8(stopped.stderr).unwrap();
         assert_eq!(stopped.status.code(), Some(2), "{said}");

@@ -18,7 +18,7 @@ use crate::node::{NodeError, check_disk_of};
 use crate::privval::{RawBytes, Version};
 use crate::service::{Identity, KeyFacts};
 use crate::types::ChainId;
-use crate::watermark::Record;
+use crate::watermark::{Record, peek};
 
 /// Check whether this home is fit to start
 ///
@@ -225,13 +225,7 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
             );
         }
     }
-    let listed = loaded.membership.iter().flat_map(|it| it.cluster.keys().keys());
-    for chain in listed.filter(|chain| !loaded.chains.contains_key(*chain)) {
-        let _ = writeln!(
-            text,
-            "chain {chain}: not served by this node, there is no [[chain]] for it in cosigner.toml"
-        );
-    }
+    summary_of_unserved(loaded, &mut text);
     if let Some(identity) = loaded.noise_identity.as_ref().filter(|_| settings.uses_noise()) {
         let _ = writeln!(text, "noise:// as {}", identity.peer_id());
     }
@@ -249,6 +243,22 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
         (None, true) => "",
     });
     text
+}
+
+fn summary_of_unserved(loaded: &Loaded, text: &mut String) {
+    let listed = loaded.membership.iter().flat_map(|it| it.cluster.keys());
+    for (chain, key) in listed.filter(|(chain, _)| !loaded.chains.contains_key(*chain)) {
+        let _ = writeln!(
+            text,
+            "chain {chain}: not served by this node, there is no [[chain]] for it in cosigner.toml"
+        );
+        let stored = peek(&loaded.home.watermarks(), chain, &key.public_key.id());
+        if stored.is_ok_and(|it| it.record.elsewhere().is_none()) {
+            text.push_str(
+                "  NOT handed over yet: start this node before another signer uses the key\n",
+            );
+        }
+    }
 }
 
 fn summary_of_service(service: &LoadedService, faults: &KeyFaults, text: &mut String) {

@@ -17,6 +17,7 @@ use std::time::SystemTime;
 
 use super::Failure;
 use super::address::{chain_id, unknown_chain, which_chain};
+use crate::config::ConfigError;
 use crate::home::{Home, LoadError, TakenState, consensus_keys, take_state};
 use crate::node::{
     NodeError, above_lone_writes, check_lone_disk, note_older_disk, note_older_member,
@@ -116,8 +117,13 @@ fn show(home: &Home, json: bool, is_older: bool) -> Result<(), Failure> {
              from it. `cosigner doctor` says what to do"
         ));
     }
-    let keys: BTreeMap<KeyId, PublicKey> =
-        consensus_keys(home)?.into_values().map(|key| (key.id(), key)).collect();
+    let keys: BTreeMap<KeyId, PublicKey> = match consensus_keys(home) {
+        // Its last chain was taken out: whether that is handed over has to be seen.
+        Err(LoadError::Config(ConfigError::NoChain { .. })) if home.watermarks().is_dir() => {
+            BTreeMap::new()
+        }
+        keys => keys?.into_values().map(|key| (key.id(), key)).collect(),
+    };
     let found = watermark::list(&home.watermarks())?;
     if json {
         let found: Vec<_> = found.iter().map(|one| as_json(one, &keys)).collect();

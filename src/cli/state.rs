@@ -270,7 +270,7 @@ fn if_member<'t>(taken: &TakenState, text: &'t str) -> &'t str {
 
 /// What is said of a chain that another signer may have signed for since.
 pub(super) const TAKEN_BACK: &str = "WARNING: the chain was handed over to another signer, and is taken back now. If that signer still runs, \
-     do not start this cosigner with the chain: take it out of cosigner.toml.";
+     do not start this cosigner with the chain: take it out of cosigner.toml, and start once without it, even if no chain is left.";
 
 pub(super) const AWAITS_BEGIN: &str =
     "nothing is signed before `cosigner begin` says what the old signer has signed";

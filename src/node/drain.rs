@@ -52,6 +52,11 @@ fn able(chain: &ChainId, snapshot: &Snapshot) -> BTreeSet<MemberId> {
 }
 
 fn obstacle_of(chain: &ChainId, key: &KeyFacts, snapshot: &Snapshot) -> Option<String> {
+    let own = snapshot.chains.get(chain).and_then(|own| own.record.as_ref());
+    // It is handed over, or waits for its old signer: this node gives nothing that could be missed.
+    if own.is_some_and(|record| record.elsewhere().is_some()) {
+        return None;
+    }
     let (others, able) = (&snapshot.reachable, able(chain, snapshot));
     let needed = usize::from(key.threshold(chain, snapshot).t());
     if able.len() < needed {
@@ -122,8 +127,9 @@ mod tests {
     use crate::config::Bech32Prefix;
     use crate::ops::SharedDurations;
     use crate::privval::Dialect;
-    use crate::signing::PeerSnapshot;
-    use crate::types::{Incarnation, PublicKey, Threshold};
+    use crate::signing::{ChainSnapshot, PeerSnapshot};
+    use crate::types::{Incarnation, PublicKey, Threshold, UnixMillis};
+    use crate::watermark::{Elsewhere, Record};
 
     fn chains(is_whole: bool) -> BTreeMap<ChainId, KeyFacts> {
         let facts = KeyFacts {
@@ -192,6 +198,17 @@ mod tests {
         assert!(waits(2, &[(true, true)]));
         assert!(!waits(2, &[]), "nothing is signed anyway");
         assert!(!waits(3, &[(true, true); 2]), "it would wait for ever");
+    }
+
+    #[test]
+    fn nobody_waits_for_a_chain_that_another_signer_has() {
+        let mut snapshot = snapshot(false, &[(true, true), (true, false)]);
+        let record =
+            Record::never_signed(UnixMillis(1)).with_elsewhere(Some(Elsewhere::HandedOver));
+        let own = ChainSnapshot { record: Some(record), ..ChainSnapshot::default() };
+        snapshot.chains.insert(ChainId::new("c").unwrap(), own);
+        assert_eq!(passing_obstacle(chains(false).iter(), &snapshot), None);
+        assert_eq!(obstacle(&chains(false), &snapshot), None);
     }
 
     #[test]

@@ -25,7 +25,7 @@ use prost::Message as _;
 use ring::Ring;
 use serde::{Deserialize, Serialize};
 
-use crate::types::{ChainId, UnixMillis};
+use crate::types::{ChainId, Hrs, UnixMillis};
 
 /// The newest events of every chain. Cheap to clone.
 #[derive(Clone, Debug, Default)]
@@ -230,11 +230,13 @@ impl History {
         Some(change(&mut self.blocks.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner)))
     }
 
-    /// Where this node has written its watermark last, as far as it remembers.
-    pub fn last_written(&self, chain: &ChainId) -> Option<Event> {
+    /// Where this node has written its watermark last, as far as it remembers, if that is above `hrs`.
+    pub fn written_above(&self, chain: &ChainId, hrs: Option<Hrs>) -> Option<Event> {
         let (ring, _) =
             self.chains.get(chain)?.lock().unwrap_or_else(PoisonError::into_inner).copy();
-        ring.events().filter(|event| matches!(event.what, Some(What::Written(_)))).last()
+        let last = ring.events().filter(|it| matches!(it.what, Some(What::Written(_)))).last()?;
+        let hrs = hrs.map(|it| (it.height.get(), it.round.get(), u32::from(it.step.number())));
+        (hrs < Some((last.height, last.round, last.step))).then_some(last)
     }
 
     /// All of it, for the next process.

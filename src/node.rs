@@ -61,6 +61,7 @@ pub use control_socket::{
     ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, Shard, ask_node,
 };
 pub use error::NodeError;
+pub use kept_history::history_of;
 pub use lone_disk::{
     above_lone_writes, check_disk_of, check_lone_disk, has_started_alone, leave_out_all,
     lone_writes, note_older_disk, record_lone_disk, renew_lone_disk,

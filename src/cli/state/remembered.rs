@@ -1,12 +1,11 @@
 //! Checks a state that the operator gives against the node's history. That may lack the newest votes, so it can only refuse a state.
 
 use super::export::last_replicated;
-use super::now;
 use crate::cli::Failure;
-use crate::history::{Event, History};
-use crate::home::{Home, TakenState, read_histories};
+use crate::history::Event;
+use crate::home::{Home, TakenState};
+use crate::node::history_of;
 use crate::types::{ChainId, Hrs, KeyId};
-use crate::watermark::list;
 
 /// Refuses to make the watermark of a node alone anew below what it has written before: nobody else knows what it has signed.
 pub(super) fn check_written(
@@ -15,13 +14,12 @@ pub(super) fn check_written(
     (chain, key): (&ChainId, &KeyId),
     new: Option<Hrs>,
 ) -> Result<(), Failure> {
-    let written = history(home, chain, key)?.last_written(chain).filter(|_| taken.state.is_none());
-    let Some(Event { height, round, step, .. }) = written else { return Ok(()) };
-    let new = new.map(|it| (it.height.get(), it.round.get(), u32::from(it.step.number())));
-    if new >= Some((height, round, step)) {
-        return Ok(());
+    match history_of(home, chain, key)?.written_above(chain, new) {
+        Some(Event { height, round, step, .. }) if taken.state.is_none() => {
+            Err(refusal(home, chain, &format!("it has signed at {height}/{round}/{step}")))
+        }
+        _ => Ok(()),
     }
-    Err(refusal(home, chain, &format!("it has signed at {height}/{round}/{step}")))
 }
 
 /// Refuses to take a chain back from another signer if this node has seen a vote of the key in a block, later than `last`.
@@ -33,21 +31,12 @@ pub(super) fn check_votes_seen(
 ) -> Result<(), Failure> {
     // These are the cluster's own.
     let replicated = taken.keys.get(chain).and_then(|key| last_replicated(taken, chain, key));
-    match history(home, chain, key)?.blocks(chain).vote_after(last.max(replicated)) {
+    match history_of(home, chain, key)?.blocks(chain).vote_after(last.max(replicated)) {
         Some(height) => {
             Err(refusal(home, chain, &format!("block {height} has a vote of this validator")))
         }
         None => Ok(()),
     }
-}
-
-/// Empty if the chain has had another key here: the history does not tell keys apart.
-fn history(home: &Home, chain: &ChainId, key: &KeyId) -> Result<History, Failure> {
-    let mut stored = list(&home.watermarks())?.into_iter().flatten();
-    Ok(match stored.any(|it| it.chain == *chain && it.key != *key) {
-        true => History::default(),
-        false => History::new([chain], now(), &read_histories(home)),
-    })
 }
 
 fn refusal(home: &Home, chain: &ChainId, what: &str) -> Failure {

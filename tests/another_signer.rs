@@ -354,6 +354,37 @@ fn a_node_alone_makes_no_watermark_anew_below_what_it_remembers() {
     signs(&mut asker, 7, 1);
 }
 
+#[test]
+fn a_node_alone_knows_an_older_watermark_by_its_history_also_after_a_reboot() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    signs(&mut asker, 3, 1);
+    cluster.terminate(1);
+    let file = disk::watermark_file(cluster.home(1));
+    let older = fs::read(&file).unwrap();
+    start(&mut cluster, &[1]);
+    signs(&mut asker, 6, 1);
+    cluster.terminate(1);
+    cluster.reboot(1);
+    fs::write(&file, older).unwrap();
+    let said = refused_start(cluster.start_command(1, cluster.home(1)));
+    assert!(said.contains("gone back in time"), "{said}");
+    let (code, said) = state(&cluster, 1, &["raise", "--height", "5"]);
+    assert!(code == Some(3) && said.contains("has signed at 6/0/3"), "{said}");
+    done(&cluster, 1, &["raise", "--height", "6"]);
+    start(&mut cluster, &[1]);
+    refuses(&mut asker, 6, 2);
+    signs(&mut asker, 7, 1);
+
+    // A test network that starts again is below the history, and no older disk.
+    cluster.terminate(1);
+    let reset = ["reset", "--chain-id", CHAIN];
+    let (code, said) = said_to(cluster.home(1), cluster.memory(1), &format!("{CHAIN}\n"), &reset);
+    assert_eq!(code, Some(0), "{said}");
+    cluster.reboot(1);
+    start(&mut cluster, &[1]);
+    signs(&mut asker, 1, 1);
+}
+
 /// As a service, once by hand in a login session, and again as a service, with the disk of the first time.
 #[test]
 fn a_node_alone_is_known_wherever_it_was_started() {

@@ -1,5 +1,5 @@
-//! The disk of a node alone. It has nobody to ask what it signed: it trusts its disk, unless a boot record of this boot saw it
-//! further (I8).
+//! The disk of a node alone. It has nobody to ask what it signed: it trusts its disk, unless a boot record of this boot, or its own
+//! history, saw it further (I8).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -8,6 +8,7 @@ use tracing::warn;
 
 use super::clock::wall;
 use super::error::{KeepError, NodeError};
+use super::kept_history::history_of;
 use super::lost_writes::LostWrites;
 use super::watermark_files::{Files, hand_over, to_hand_over, unreadable};
 use crate::home::{
@@ -16,7 +17,8 @@ use crate::home::{
 use crate::signing::UnconfiguredChain;
 use crate::types::{ChainId, KeyId, PublicKey};
 use crate::watermark::{
-    BootRecord, BootRecordError, Fault, FileError, Sharing, WatermarkFile, file_name, sequence_at,
+    BootRecord, BootRecordError, Fault, FileError, Sharing, Stored, WatermarkFile, file_name, peek,
+    sequence_at,
 };
 use cosigner_core::state_current::{INCARNATIONS, StateCurrent};
 
@@ -300,7 +302,11 @@ pub(super) fn open_lone(
     keys: &BTreeMap<ChainId, KeyId>,
     home: &Home,
 ) -> Result<(LoneBootRecords, StateCurrent), NodeError> {
-    let written = writes_known(places, home);
+    let mut written = writes_known(places, home);
+    for (name, seq) in keys.iter().filter_map(|(chain, key)| behind_history(home, chain, key)) {
+        let known = written.entry(name).or_default();
+        *known = seq.max(*known);
+    }
     // A home for the gRPC service alone may have no directory for watermarks.
     let disk = match keys.is_empty() {
         true => BTreeMap::new(),
@@ -315,6 +321,18 @@ pub(super) fn open_lone(
         LoneBootRecords { present: open_in(&places.present)?, earlier: open_in(&places.earlier)? };
     check_no_other_home(places, keys)?;
     Ok((found, disk.map_err(NodeError::DiskWentBack)?))
+}
+
+/// A watermark file that was put back beside a newer history, with a count of writes above its own. After a reboot nothing else tells.
+fn behind_history(home: &Home, chain: &ChainId, key: &KeyId) -> Option<(String, u64)> {
+    if has_started_alone(home, chain, key) {
+        return None;
+    }
+    let history = history_of(home, chain, key).ok()?;
+    let Stored { record, seq, .. } = peek(&home.watermarks(), chain, key).ok()?;
+    // `state reset` leaves a watermark that is lower than the history, but newer.
+    let is_older = history.written_above(chain, record.hrs())?.at >= record.at().0;
+    is_older.then(|| (file_name(chain, key), seq.saturating_add(WRITES_OF_A_MARK)))
 }
 
 /// Whether the disk has forgotten something of these chains, which is then noted on it. What is not served signs nothing, and counts

@@ -57,7 +57,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let stays_handed_over = floor.elsewhere().is_some();
     let takes_back = before.elsewhere.is_some() && !stays_handed_over;
     check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
-    if before.is_damaged {
+    if before.is_damaged || matches!(disk, Disk::WentBack) {
         check_written(home, &taken, (chain, &key), floor.hrs())?;
     } else if takes_back {
         check_votes_seen(home, &taken, (chain, &key), floor.hrs())?;

@@ -63,8 +63,8 @@ pub use control_socket::{
 pub use error::NodeError;
 pub use kept_history::history_of;
 pub use lone_disk::{
-    above_lone_writes, check_disk_of, check_lone_disk, has_started_alone, leave_out_all,
-    lone_writes, note_older_disk, record_lone_disk, renew_lone_disk,
+    above_lone_writes, check_disk_of, check_lone_disk, has_started_alone, is_written_in_this_boot,
+    leave_out_all, note_older_disk, record_lone_disk, renew_lone_disk,
 };
 pub use member_disk::{MemberDisk, keep_proof, member_disk, note_older_member, vouch_for_disk};
 pub use reload::{Origin, Reload};

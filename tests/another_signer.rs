@@ -385,6 +385,24 @@ fn a_node_alone_knows_an_older_watermark_by_its_history_also_after_a_reboot() {
     signs(&mut asker, 1, 1);
 }
 
+#[test]
+fn whoever_makes_a_watermark_anew_is_told_to_think_of_another_signer() {
+    let (mut cluster, _asker) = started(Shape::file(1));
+    cluster.terminate(1);
+    let file = disk::watermark_file(cluster.home(1));
+    let warns =
+        |args: &[&str]| state(&cluster, 1, args).1.contains("another signer has this chain");
+    assert!(!warns(&["raise", "--height", "5"]), "a whole file knows");
+    fs::write(&file, "").unwrap();
+    for args in [&["show"][..], &["show", "--json"], &["raise", "--height", "6"]] {
+        assert!(warns(args), "{args:?}");
+    }
+    fs::remove_file(&file).unwrap();
+    assert!(warns(&["init", "--height", "7"]));
+    cluster.reboot(1);
+    assert!(warns(&["raise", "--height", "8"]), "the disk may be older");
+}
+
 /// As a service, once by hand in a login session, and again as a service, with the disk of the first time.
 #[test]
 fn a_node_alone_is_known_wherever_it_was_started() {

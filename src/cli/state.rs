@@ -272,6 +272,10 @@ fn if_member<'t>(taken: &TakenState, text: &'t str) -> &'t str {
 pub(super) const TAKEN_BACK: &str = "WARNING: the chain was handed over to another signer, and is taken back now. If that signer still runs, \
      do not start this cosigner with the chain: take it out of cosigner.toml, and start once without it, even if no chain is left.";
 
+/// What is said of a watermark that is made in the place of one that may have known of another signer.
+const MAY_BE_ELSEWHERE: &str = "WARNING: if another signer has this chain now, because it has taken over or has not stopped yet, both would \
+     sign: this watermark does not know of it. Then take the chain out of cosigner.toml, and start once without it, even if no chain is left.";
+
 pub(super) const AWAITS_BEGIN: &str =
     "nothing is signed before `cosigner begin` says what the old signer has signed";
 
@@ -346,7 +350,7 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
         None => "never signed: the first signature may be at any height".to_owned(),
     };
     let ceiling = if taken.state.is_none() { SET_CEILING_AGAIN } else { "" };
-    super::print(&format!("chain {chain}: {at}, by this cosigner\n{ceiling}"))
+    super::print(&format!("chain {chain}: {at}, by this cosigner\n{MAY_BE_ELSEWHERE}\n{ceiling}"))
 }
 
 /// Of a watermark that a node alone has made anew.

@@ -179,7 +179,8 @@ fn note_unreadable(home: &Home) -> Result<(), NodeError> {
 
 /// A sequence number above all that the disk of a node alone may have forgotten.
 pub fn above_lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
-    lone_writes(home, chain, key).max(sequence_at(wall()))
+    let mut known = writes_known(&BootRecordPlaces::of(home, None), home);
+    known.remove(&file_name(chain, key)).unwrap_or(0).max(sequence_at(wall()))
 }
 
 /// Whether a node alone has started with this chain since the machine did: only then is its disk known to be current.
@@ -189,16 +190,26 @@ pub fn has_started_alone(home: &Home, chain: &ChainId, key: &KeyId) -> bool {
     places.iter().any(|dir| BootRecord::has_started_in(dir, &name))
 }
 
-/// How often the watermark of a chain was written in this boot.
-pub fn lone_writes(home: &Home, chain: &ChainId, key: &KeyId) -> u64 {
-    writes_known(&BootRecordPlaces::of(home, None), home)
-        .remove(&file_name(chain, key))
-        .unwrap_or(0)
+/// Whether a start or a command has written the watermark of a chain in this boot. A note on the disk may be of any boot.
+pub fn is_written_in_this_boot(home: &Home, chain: &ChainId, key: &KeyId) -> bool {
+    let seen = writes_seen(&BootRecordPlaces::of(home, None), BTreeMap::new());
+    seen.get(&file_name(chain, key)).is_some_and(|seq| *seq > 0)
 }
 
 /// How often each watermark file was written, as far as anything on this machine knows.
 fn writes_known(places: &BootRecordPlaces, home: &Home) -> BTreeMap<String, u64> {
-    let mut writes = noted_lost_writes(home);
+    let mut writes = writes_seen(places, noted_lost_writes(home));
+    if let Some(start) = StartCount::forgotten(home, places) {
+        note_all_as_older(home, &start, &mut writes);
+    }
+    writes
+}
+
+/// Raises these counts to what the boot records have seen.
+fn writes_seen(
+    places: &BootRecordPlaces,
+    mut writes: BTreeMap<String, u64>,
+) -> BTreeMap<String, u64> {
     for dir in places.all_of_this_user() {
         // A member that keeps its boot record elsewhere is another signer, not an earlier start of this one.
         let is_own_place = places.contains(&dir);
@@ -215,9 +226,6 @@ fn writes_known(places: &BootRecordPlaces, home: &Home) -> BTreeMap<String, u64>
                 *known = seq.max(*known);
             }
         }
-    }
-    if let Some(start) = StartCount::forgotten(home, places) {
-        note_all_as_older(home, &start, &mut writes);
     }
     writes
 }

@@ -5,6 +5,10 @@ use std::path::{Path, PathBuf};
 
 use crate::types::{ChainId, Hrs, KeyId};
 
+/// What is lost may have said that the chain is handed over, or waits for its old signer.
+const UNREACHED: &str = "a height that the chain has not reached. If another signer has this chain now, \
+     take it out of cosigner.toml instead";
+
 /// A watermark file that cannot be used or written.
 #[derive(Debug, thiserror::Error)]
 #[error("watermark file {}: {fault}", path.display())]
@@ -21,7 +25,7 @@ pub enum Fault {
     /// The file does not exist.
     #[error(
         "it does not exist, and a missing watermark is not a fresh one; \
-         run `cosigner state init --height H`, with a height that the chain has not reached"
+         run `cosigner state init --height H`, with {UNREACHED}"
     )]
     Missing,
     /// The file exists, and `create` never replaces one.
@@ -46,7 +50,7 @@ pub enum Fault {
     /// The file was truncated or extended.
     #[error(
         "it is {found} bytes long, not {expected}: damaged; \
-         run `cosigner state raise --height H` with a height that the chain has not reached"
+         run `cosigner state raise --height H` with {UNREACHED}"
     )]
     Length {
         /// Length of a whole file, bytes.
@@ -57,14 +61,14 @@ pub enum Fault {
     /// No record can be read.
     #[error(
         "both of its slots are damaged, what was signed last is lost; \
-         run `cosigner state raise --height H` with a height that the chain has not reached"
+         run `cosigner state raise --height H` with {UNREACHED}"
     )]
     BothSlotsDamaged,
     /// One slot is damaged. The readable one may be the older record.
     #[error(
         "slot {slot} is damaged; the other one, number {seq}, says {}, \
          which may be one signature too old; \
-         run `cosigner state raise --height H` with a height that the chain has not reached",
+         run `cosigner state raise --height H` with {UNREACHED}",
         at(*hrs)
     )]
     OneSlotDamaged {
@@ -79,7 +83,7 @@ pub enum Fault {
     #[error(
         "its slots are numbered {first} and {second}, which do not follow each other: \
          a write is lost; \
-         run `cosigner state raise --height H` with a height that the chain has not reached"
+         run `cosigner state raise --height H` with {UNREACHED}"
     )]
     SequenceGap {
         /// Sequence number of slot 0.
@@ -123,7 +127,7 @@ pub enum Fault {
     #[error(
         "it was moved, removed or replaced while in use; nothing more is signed with it. Only if the very same file \
          is still there, put it back and restart the cosigner; never a copy or a backup, which has forgotten what was \
-         signed since: without the file itself, use `cosigner state init --height H` with a height that the chain has not reached"
+         signed since: without the file itself, use `cosigner state init --height H` with {UNREACHED}"
     )]
     Moved,
     /// An earlier write failed, so the content of the disk is unknown.

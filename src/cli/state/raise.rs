@@ -4,13 +4,15 @@ use std::io::{self, IsTerminal as _};
 
 use super::remembered::{check_votes_seen, check_written};
 use super::{
-    ASKS_NEXT, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_meant, confirm, height, key_of,
-    now, refused, words,
+    ASKS_NEXT, MAY_BE_ELSEWHERE, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_meant,
+    confirm, height, key_of, now, refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, TakenState, take_state};
-use crate::node::{NodeError, above_lone_writes, check_lone_disk, lone_writes, record_lone_disk};
+use crate::node::{
+    NodeError, above_lone_writes, check_lone_disk, is_written_in_this_boot, record_lone_disk,
+};
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
     Elsewhere, Fault, FileError, Opened, Record, Stored, WatermarkFile, list, peek,
@@ -71,6 +73,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let next = match (stays_handed_over, takes_back) {
         (true, _) => STAYS_HANDED_OVER.to_owned(),
         (_, true) => format!("{TAKEN_BACK}\n{signs}"),
+        _ if before.is_damaged || !matches!(disk, Disk::Current) => {
+            format!("{MAY_BE_ELSEWHERE}\n{signs}")
+        }
         _ => signs,
     };
     let others = match taken.state {
@@ -185,7 +190,7 @@ fn judge_disk(
     match check_lone_disk(&taken.keys, home) {
         Err(why @ NodeError::Running(_)) => Err(why.into()),
         Err(NodeError::DiskWentBack(lost)) if lost.concerns(chain) => Ok(Disk::WentBack),
-        _ if lone_writes(home, chain, key) == 0 => Ok(Disk::Unseen),
+        _ if !is_written_in_this_boot(home, chain, key) => Ok(Disk::Unseen),
         _ => Ok(Disk::Current),
     }
 }

@@ -81,10 +81,9 @@ fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
     let (home, chain) = (shell(&home.display().to_string()), shell(chain.as_str()));
     let others = match fault {
         Fault::Missing => {
-            ". If this disk was put back from a copy, raise the other chains of this home, too (`cosigner state raise`). If another \
-             signer has this chain now, or one of those, take that out of cosigner.toml instead"
+            ". If this disk was put back from a copy, the same holds for the other chains of this home (`cosigner state raise`)"
         }
-        _ => ". If another signer has this chain now, take it out of cosigner.toml instead",
+        _ => "",
     };
     format!("{others}. In full: cosigner state {verb} --home {home} --chain-id {chain} --height H")
 }

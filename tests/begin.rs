@@ -5,6 +5,12 @@ use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cosigner::custody::LastSigned;
+use cosigner::home::Home;
+use cosigner::node::{BeginRequest, ControlReply, ControlRequest, NodeCall};
+use cosigner::types::{ChainId, Height, UnixMillis};
+use cosigner::watermark::Record;
+
 use crate::changes::{run, signs, started};
 use crate::findings::blocks::{Chain, serve};
 use crate::findings::{edit, found};
@@ -84,6 +90,47 @@ pub fn wait_proven(cluster: &Cluster, id: usize) {
         })
     };
     wait::until(PATIENCE, || cluster.log(id), is_proven);
+}
+
+/// What `begin` and `approve --withdraw` send, while the node is stalled.
+fn queued(cluster: &Cluster, id: usize, request: BeginRequest) -> NodeCall {
+    NodeCall::begin(&Home::new(cluster.home(id)), &ControlRequest::Begin(request)).unwrap()
+}
+
+fn approval() -> BeginRequest {
+    let floor = Record::floor(Height::new(LAST).unwrap(), UnixMillis(1));
+    let chain = ChainId::new(CHAIN).unwrap();
+    let last = LastSigned::of(&chain, floor.mark().unwrap());
+    BeginRequest::Approve(chain, last)
+}
+
+#[test]
+fn a_state_whose_command_has_ended_is_not_approved_afterwards() {
+    let mut it = Move::prepared(Shape::file(1));
+    it.cluster.stop(1);
+    drop(queued(&it.cluster, 1, approval()));
+    it.cluster.cont(1);
+    let log = || it.cluster.log(1);
+    wait::until(PATIENCE, log, || log().contains(" approved"));
+    it.assert_waits();
+}
+
+#[test]
+fn a_withdrawal_takes_back_an_approval_that_is_still_on_its_way() {
+    let mut it = Move::prepared(Shape::new(2, 3));
+    // The approval waits for the answer of this one, and the withdrawal overtakes it.
+    it.cluster.stop(3);
+    it.cluster.stop(1);
+    let calls = [approval(), BeginRequest::Withdraw].map(|request| queued(&it.cluster, 1, request));
+    it.cluster.cont(1);
+    let [approved, _] = calls.map(|mut call| call.next(PATIENCE).unwrap().unwrap());
+    assert!(
+        matches!(&approved, ControlReply::Unfit { why } if why.contains("withdrawn")),
+        "{approved:?}"
+    );
+    it.cluster.cont(3);
+    let again = queued(&it.cluster, 1, approval()).next(PATIENCE).unwrap();
+    assert!(matches!(again, Some(ControlReply::Beginning(_))), "{again:?}");
 }
 
 #[test]

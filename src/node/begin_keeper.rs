@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
@@ -14,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
-use super::control_socket::ControlReply;
+use super::control_socket::{Caller, ControlReply};
 use super::event::Event;
 use super::share_calls::{self, OtherMembers};
 use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState, WayBack};
@@ -106,6 +107,8 @@ pub(super) struct BeginKeeper {
     others: Option<OtherMembers>,
     /// Held until the engine has been told: a withdrawal comes before that, or too late.
     approved: Mutex<ApprovedStates>,
+    /// The last [`Caller`] that has withdrawn. Used only under that lock.
+    withdrawn_by: AtomicU64,
     has_approval: Notify,
     /// The chains whose validators are not dialled: they could take this signer instead of the old one.
     pub(super) not_dialled: watch::Sender<BTreeSet<ChainId>>,
@@ -142,6 +145,7 @@ impl BeginKeeper {
             history: history.clone(),
             others,
             approved: Mutex::default(),
+            withdrawn_by: AtomicU64::new(0),
             has_approval: Notify::new(),
             not_dialled: watch::Sender::new(waiting),
         });
@@ -201,11 +205,11 @@ impl BeginKeeper {
         Some(approved.reply(&chain, *self.keys.get(&chain)?, own.record?, own.unable.is_none()))
     }
 
-    pub(super) async fn request(&self, request: BeginRequest) -> ControlReply {
+    pub(super) async fn request(&self, request: BeginRequest, caller: &Caller<'_>) -> ControlReply {
         let reply = match request {
             BeginRequest::Show => Ok(self.show().await),
-            BeginRequest::Approve(chain, last) => self.approve(chain, last).await,
-            BeginRequest::Withdraw => Ok(self.withdraw().await),
+            BeginRequest::Approve(chain, last) => self.approve(chain, last, caller).await,
+            BeginRequest::Withdraw => Ok(self.withdraw(caller).await),
         };
         reply.unwrap_or_else(|why| ControlReply::Unfit { why })
     }
@@ -222,7 +226,12 @@ impl BeginKeeper {
         ControlReply::Changed { changed: false }
     }
 
-    async fn approve(&self, chain: ChainId, last: LastSigned) -> Result<ControlReply, String> {
+    async fn approve(
+        &self,
+        chain: ChainId,
+        last: LastSigned,
+        caller: &Caller<'_>,
+    ) -> Result<ControlReply, String> {
         let (replies, given) =
             (self.ask_holders(&chain, &self.chain(&chain).await?).await, last.hrs);
         // It may have begun while the others were asked. Under this lock it does not.
@@ -231,6 +240,15 @@ impl BeginKeeper {
         if !waits(&own) {
             drop(approved);
             return self.raise(chain, last, &own, &replies).await;
+        }
+        // I2: its operator may have been told since, here or by another member, that the old signer can go on. Not beside an approval,
+        // which keeps that way shut, and must rise to a later state.
+        let is_given_up =
+            caller.has_ended() || caller.number < self.withdrawn_by.load(Ordering::Relaxed);
+        if is_given_up && !approved.chains().contains(&chain) {
+            let why = "its command had ended, or it was withdrawn, before this node came to it";
+            warn!(%chain, last = %given, "a state is not approved: {why}");
+            return Err(format!("{given} is not approved: {why}"));
         }
         let has_begun = replies.has_begun(needed(&own));
         // The node that has shown these blocks may be the old signer, and has stopped with it.
@@ -332,8 +350,9 @@ impl BeginKeeper {
     }
 
     /// Takes back what has not been carried out here, and only then asks whether an old signer may go on.
-    async fn withdraw(&self) -> ControlReply {
+    async fn withdraw(&self, caller: &Caller<'_>) -> ControlReply {
         let mut approved = self.approved.lock().await;
+        self.withdrawn_by.fetch_max(caller.number, Ordering::Relaxed);
         let chains = self.chains().await.unwrap_or_default();
         let has_begun = |chain: &ChainId| chains.get(chain).is_some_and(|own| !waits(own));
         let mut concerned = approved.chains();

@@ -1,6 +1,7 @@
 //! The Unix socket in a member's home, through which commands reach the running node. Only the
 //! home's own user may open it, and no command asks for a signature.
 
+mod caller;
 pub(super) mod line;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ use crate::raft::RaftError;
 use crate::types::MemberId;
 use crate::validator::{Connection, ConnectionState};
 
+pub(super) use self::caller::Caller;
 pub use self::line::{ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, ask_node};
 pub use crate::custody::Shard;
 
@@ -148,12 +150,13 @@ fn bind(path: &Path) -> io::Result<UnixListener> {
 }
 
 async fn serve(listener: UnixListener, handler: ControlHandler) {
-    let mut callers = JoinSet::new();
+    let (mut callers, mut number) = (JoinSet::new(), 0);
     loop {
         tokio::select! {
             accepted = listener.accept(), if callers.len() < CONNECTIONS => match accepted {
                 Ok((stream, _)) => {
-                    callers.spawn(serve_one(stream, handler.clone()));
+                    number += 1;
+                    callers.spawn(serve_one(stream, number, handler.clone()));
                 }
                 Err(why) => {
                     warn!(%why, "cannot accept the connection of a command");
@@ -166,9 +169,9 @@ async fn serve(listener: UnixListener, handler: ControlHandler) {
 }
 
 /// Reads one line and answers with one line.
-async fn serve_one(mut stream: UnixStream, handler: ControlHandler) {
+async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler) {
     let reply = match timeout(PASSING, read_line(&mut stream)).await {
-        Ok(Ok(line)) => handler.answer(&line, &mut stream).await,
+        Ok(Ok(line)) => handler.answer(&line, &mut stream, number).await,
         Ok(Err(why)) => ControlReply::Unfit { why: why.to_string() },
         Err(_) => ControlReply::Unfit { why: format!("no request within {PASSING:?}") },
     };
@@ -199,7 +202,7 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Zeroizing<Vec<u8>>> {
 
 impl ControlHandler {
     /// Gives the last reply. Those before it go to the stream.
-    async fn answer(&self, line: &[u8], stream: &mut UnixStream) -> ControlReply {
+    async fn answer(&self, line: &[u8], stream: &mut UnixStream, number: u64) -> ControlReply {
         match serde_json::from_slice(line) {
             Ok(
                 request @ (ControlRequest::NewKey { .. }
@@ -209,7 +212,9 @@ impl ControlHandler {
             Ok(ControlRequest::LeaderTransfer { to }) => self.transfer_leadership(to).await,
             Ok(ControlRequest::Drain { force }) => self.drain(force).await,
             Ok(ControlRequest::Reload(reload)) => self.keepers.reloader.request(reload).await,
-            Ok(ControlRequest::Begin(request)) => self.keepers.begins.request(request).await,
+            Ok(ControlRequest::Begin(request)) => {
+                self.keepers.begins.request(request, &Caller { number, stream }).await
+            }
             Ok(ControlRequest::Reloaded) => self.keepers.reloader.outcome(),
             Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
                 Some(keeper) => keeper.change(&change).await,

@@ -42,6 +42,15 @@ pub(super) fn joined(parts: &[&str]) -> Zeroizing<String> {
     text
 }
 
+/// Whether a key may be shown. A secret in base64 or hex, in a file that was given by mistake, is a key for TOML, too.
+fn could_be_a_setting(key: &str) -> bool {
+    let is_of_a_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
+    (1..=LONGEST_KEY).contains(&key.len()) && key.chars().all(is_of_a_name)
+}
+
+/// Shorter than 32 bytes in base64.
+const LONGEST_KEY: usize = 40;
+
 /// Adds the nearest known key to serde's "unknown field `a`, expected one of `b`, `c`".
 pub(super) fn with_suggestion(message: &str) -> String {
     if !message.starts_with("unknown field") {
@@ -49,6 +58,9 @@ pub(super) fn with_suggestion(message: &str) -> String {
     }
     let mut names = message.split('`').skip(1).step_by(2);
     let Some(unknown) = names.next() else { return message.to_owned() };
+    if unknown.len() > LONGEST_KEY {
+        return message.replacen(unknown, "…", 1);
+    }
     match nearest(unknown, names) {
         Some(name) => format!("{message}; did you mean `{name}`?"),
         None => message.to_owned(),
@@ -87,9 +99,8 @@ pub(super) fn mistyped(message: &str, rest: &str) -> Option<String> {
 pub(super) fn key_before(text: &str, offset: usize) -> Option<&str> {
     let before = text.get(..offset)?.lines().next_back()?;
     let key = before.trim_end().strip_suffix('=')?.trim_end();
-    let is_key = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
-    let key = key.rsplit(|c| !is_key(c)).next()?;
-    (!key.is_empty()).then_some(key)
+    let key = key.rsplit([' ', '\t', '{', ',']).next()?;
+    could_be_a_setting(key).then_some(key)
 }
 
 /// The known key that an unknown one was probably meant to be: at most two letters away.
@@ -159,6 +170,18 @@ mod tests {
         assert_eq!(key("[log]"), None);
         assert_eq!(key("most"), None);
         assert_eq!(key_before(text, 9999), None);
+    }
+
+    #[test]
+    fn a_secret_is_not_shown_as_the_name_of_a_setting() {
+        #[derive(Debug, serde::Deserialize)]
+        #[serde(deny_unknown_fields)]
+        struct Settings {}
+        let (whole, cut) = ("Zm9v".repeat(10) + "Zm9=", "Zm9v".repeat(8) + "Zm+vZm9vZm9=");
+        for text in [format!("{whole}\n"), format!("{whole}="), cut, format!("[\"{whole}\"]")] {
+            let said = explained(&text, &toml::from_str::<Settings>(&text).unwrap_err());
+            assert!(!said.contains("Zm9"), "{text}: {said}");
+        }
     }
 
     #[test]

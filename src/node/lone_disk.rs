@@ -503,7 +503,7 @@ mod tests {
         let (chain, keys) = with_two_keys(&home, memory.path());
         leave_out_each(&home, &chain, keys);
         for key in &keys {
-            let stored = crate::watermark::peek(&home.watermarks(), &chain, key).unwrap();
+            let stored = peek(&home.watermarks(), &chain, key).unwrap();
             assert!(stored.record.elsewhere().is_some(), "{key:?}");
         }
         // Another home of this machine signs with one of them since, and the first one starts again.

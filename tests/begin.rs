@@ -1,6 +1,7 @@
 //! A key waits while its old signer signs, and begins when enough operators have said where that one has stopped.
 
 use std::fs;
+use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -113,6 +114,19 @@ fn a_state_whose_command_has_ended_is_not_approved_afterwards() {
     let log = || it.cluster.log(1);
     wait::until(PATIENCE, log, || log().contains(" approved"));
     it.assert_waits();
+}
+
+#[test]
+fn a_begin_without_an_answer_does_not_let_the_old_signer_go_on() {
+    let mut it = Move::prepared(Shape::file(1));
+    it.cluster.terminate(1);
+    // A node that dies with the request in its hands.
+    let socket = Home::new(it.cluster.home(1)).control_socket();
+    let node = UnixListener::bind(socket).unwrap();
+    let dies = std::thread::spawn(move || drop(node.accept()));
+    let (code, said) = run(it.cluster.home(1), &["begin", "--state-height", "7"], "");
+    assert!(code == 1 && said.contains("only when `cosigner approve --withdraw`"), "{said}");
+    dies.join().unwrap();
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use super::address::{chain_id, unknown_chain, which_chain};
-use super::running::ask;
+use super::running::{ask, ask_or_say};
 use super::state::{Program, check_meant, height, now, read_state_file};
 use super::{Failure, note, print};
 use crate::cli::change::approve::is_confirmed;
@@ -231,7 +231,8 @@ fn approve(
         return Err(Failure::refused("nothing was approved"));
     }
     let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
-    let ControlReply::Beginning(beginning) = ask(home, &request)? else {
+    let hint = "It may have approved all the same: run this again, or start the old signer only when `cosigner approve --withdraw` says so";
+    let ControlReply::Beginning(beginning) = ask_or_say(home, &request, hint)? else {
         return print("the chain has begun here already\n").map(|()| Vec::new());
     };
     if beginning.is_late() {

@@ -123,7 +123,8 @@ pub(super) fn follow(
     request: &ControlRequest,
     after_failure: &str,
 ) -> Result<Vec<MadeShares>, Failure> {
-    let no_reply = |why| no_reply(home, &why, "Its log shows what it does");
+    let hint = format!("It may still carry this out: its log shows what it does. {after_failure}");
+    let no_reply = |why| no_reply(home, &why, &hint);
     let mut node = NodeCall::begin(home, request).map_err(no_reply)?;
     let mut made = Vec::new();
     loop {

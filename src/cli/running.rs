@@ -37,9 +37,16 @@ pub(super) fn unfit(why: String) -> Failure {
 
 /// Asks the running node.
 pub(super) fn ask(home: &Home, request: &ControlRequest) -> Result<ControlReply, Failure> {
-    match ask_node(home, request)
-        .map_err(|why| no_reply(home, &why, "Its log shows what it does"))?
-    {
+    ask_or_say(home, request, "Its log shows what it does")
+}
+
+/// The same, with what is to be said if it does not answer.
+pub(super) fn ask_or_say(
+    home: &Home,
+    request: &ControlRequest,
+    hint: &str,
+) -> Result<ControlReply, Failure> {
+    match ask_node(home, request).map_err(|why| no_reply(home, &why, hint))? {
         ControlReply::Unfit { why } => Err(unfit(why)),
         ControlReply::Failed { why } => Err(Failure::failed(why)),
         reply => Ok(reply),

@@ -959,6 +959,23 @@ fn a_disk_that_went_back_is_not_trusted_whatever_commands_have_written_since() {
     assert!(code == Some(3) && said.contains("gone back in time"), "{said}");
 }
 
+#[test]
+fn a_disk_that_a_command_has_refused_is_not_trusted_after_a_reboot() {
+    for first in ["trust-disk", "export"] {
+        let (mut cluster, mut asker) = started(Shape::new(2, 2));
+        signs(&mut asker, 10, 1);
+        let image = disk::snapshot(&mut cluster, 1, "state", "image");
+        signs(&mut asker, 11, 1);
+        stop_all(&mut cluster);
+        disk::put_back(&cluster, 1, &image);
+        for command in [first, "trust-disk"] {
+            let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &[command]);
+            assert!(code == Some(3) && said.contains("gone back in time"), "{first}: {said}");
+            cluster.reboot(1);
+        }
+    }
+}
+
 /// Each start writes to the disk, so that it looks newer and newer.
 #[test]
 fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {

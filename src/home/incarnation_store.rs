@@ -253,8 +253,13 @@ pub fn forget_incarnations(state: &Store, certificates: &Certificates) -> Result
             let known = certificates.of(member).zip(signed.ok());
             known.is_some_and(|(known, signed)| signed.check(known).is_ok())
         });
-        if !is_known {
-            batch = batch.delete(NAMESPACE, &key);
+        if is_known {
+            continue;
+        }
+        batch = batch.delete(NAMESPACE, &key);
+        // I8: older files may have brought back the certificate of a machine that was replaced. The others know.
+        if member.is_some_and(|member| certificates.of(member).is_some()) {
+            batch = put_unproven(batch);
         }
     }
     state.commit_blocking(batch)
@@ -422,6 +427,31 @@ mod tests {
         assert_eq!(read().unwrap().recorded, BTreeMap::new(), "another one has its number");
         store.commit_blocking(Batch::new().put(NAMESPACE, OWN, &[0; 23])).unwrap();
         assert!(matches!(read(), Err(IncarnationError::Damaged { found: 23, .. })));
+    }
+
+    #[test]
+    fn a_disk_that_forgets_a_listed_member_has_to_be_proven_again() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::create(&directory.path().join("db")).unwrap();
+        let [one, two, left] = [1, 2, 3].map(|id| MemberId::new(id).unwrap());
+        let [ours, replaced, unknown] = [(); 3].map(|()| Identity::generate().unwrap());
+        let members = [(one, &ours), (two, &replaced)].map(|(id, identity)| Member {
+            id,
+            address: format!("10.0.0.{id}:2222"),
+            certificate: identity.pin(),
+        });
+        let certificates =
+            Certificates::first(&Cluster::new(1, members.into(), Vec::new()).unwrap());
+        let life = Incarnation { number: 7, id: [3; 16] };
+        store.commit_blocking(put_incarnation(Batch::new(), life)).unwrap();
+        let read = || read_incarnations(&store, &certificates).unwrap();
+        let mut book = IncarnationStore::new(store.clone(), &read());
+        book.prove(&Tag([6; 16])).unwrap();
+        for (member, is_proven) in [(left, true), (two, false)] {
+            book.record(&[SignedIncarnation::begin(&unknown, member, life).unwrap()]).unwrap();
+            forget_incarnations(&store, &certificates).unwrap();
+            assert_eq!((read().recorded.len(), read().tag.is_some()), (0, is_proven));
+        }
     }
 
     #[test]

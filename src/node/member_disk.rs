@@ -101,7 +101,7 @@ pub fn member_disk(home: &Home, taken: &TakenState) -> Result<MemberDisk, NodeEr
     Ok(Opened::of(home, taken)?.map_or(MemberDisk::Current, |opened| opened.judge()))
 }
 
-/// Notes on a member's disk that it has gone back, as a start does: the writes of a command could make it look current (I8).
+/// Notes on a member's disk that it has gone back, as a start does: a reboot, or the writes of a command, would hide that (I8).
 pub fn note_older_member(home: &Home, taken: &TakenState) -> Result<(), NodeError> {
     // A file that cannot be read looks like one that went back, and may be about to be repaired.
     let is_whole = list(&home.watermarks()).is_ok_and(|all| all.iter().all(Result::is_ok));

@@ -10,7 +10,9 @@ use crate::cli::address::chain_id;
 use crate::fs::write_new;
 use crate::home::{Home, LoadError, TakenState, take_state};
 use crate::keystore::StoredKeys;
-use crate::node::{MemberDisk, check_lone_disk, has_started_alone, keep_proof, member_disk};
+use crate::node::{
+    MemberDisk, check_lone_disk, has_started_alone, keep_proof, member_disk, note_older_member,
+};
 use crate::privval::sign_bytes;
 use crate::raft::{Settled, settled_in};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
@@ -121,6 +123,7 @@ pub(in crate::cli) fn is_current(
             taken.keys.get(chain).is_some_and(|key| has_started_alone(home, chain, &key.id()));
         return if is_known || is_never_restored { Ok(true) } else { Err(unseen(chain)) };
     }
+    note_older_member(home, taken)?;
     check_settled(home, chain)?;
     check_holder(home, taken, chain)?;
     check_generation(home, chain)?;

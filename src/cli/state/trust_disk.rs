@@ -3,7 +3,7 @@
 use super::confirm;
 use crate::cli::Failure;
 use crate::home::{Home, TakenState, take_state};
-use crate::node::{MemberDisk, vouch_for_disk};
+use crate::node::{MemberDisk, note_older_member, vouch_for_disk};
 use crate::watermark::{FileError, list, peek};
 
 const WORD: &str = "trust";
@@ -60,6 +60,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
         );
     }
     check_whole(home, &taken)?;
+    note_older_member(home, &taken)?;
     confirm(
         format_args!(
             "The next start will sign without waiting for the other cosigners to say what this disk may have forgotten.\n\

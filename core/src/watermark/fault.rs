@@ -6,8 +6,7 @@ use std::path::{Path, PathBuf};
 use crate::types::{ChainId, Hrs, KeyId};
 
 /// What is lost may have said that the chain is handed over, or waits for its old signer.
-const UNREACHED: &str = "a height that the chain has not reached. If another signer has this chain now, \
-     take it out of cosigner.toml instead";
+const UNREACHED: &str = "a height that the chain has not reached. If another signer has this chain now, take it out of cosigner.toml instead";
 
 /// A watermark file that cannot be used or written.
 #[derive(Debug, thiserror::Error)]
@@ -66,8 +65,7 @@ pub enum Fault {
     BothSlotsDamaged,
     /// One slot is damaged. The readable one may be the older record.
     #[error(
-        "slot {slot} is damaged; the other one, number {seq}, says {}, \
-         which may be one signature too old; \
+        "slot {slot} is damaged; the other one, number {seq}, says {}, which may be one signature too old; \
          run `cosigner state raise --height H` with {UNREACHED}",
         at(*hrs)
     )]
@@ -81,8 +79,7 @@ pub enum Fault {
     },
     /// A write between the two slots is missing.
     #[error(
-        "its slots are numbered {first} and {second}, which do not follow each other: \
-         a write is lost; \
+        "its slots are numbered {first} and {second}, which do not follow each other: a write is lost; \
          run `cosigner state raise --height H` with {UNREACHED}"
     )]
     SequenceGap {

@@ -857,6 +857,9 @@ fn nobody_goes_on_from_the_export_of_a_disk_that_may_be_old() {
         assert!(said.contains("gone back in time") && said.contains("--state-height"), "{said}");
     }
     cluster.reboot(1);
+    let (code, said) = state(&cluster, 1, &never_restored);
+    assert!(code == Some(3) && said.contains("gone back in time"), "it is noted: {said}");
+    disk::copy(&before, cluster.home(1));
     let (code, said) = state(&cluster, 1, &["export"]);
     assert_eq!(code, Some(3), "{said}");
     assert!(said.contains("nothing proves that this disk is current"), "{said}");

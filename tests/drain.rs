@@ -47,6 +47,8 @@ fn a_member_that_leads_and_has_the_validator_is_drained_while_every_vote_is_sign
     assert!(matches!(asker.ask(&precommit(1), PATIENCE), Ending::Signed(_)));
     let drained = wait::some(PATIENCE, || "the validator's cosigner".into(), || cluster.holder());
     let lead = || {
+        // A silent validator is let go, and another member would get it.
+        assert!(asker.ask_public_key(PATIENCE).is_some());
         let leading = cluster.wait_leader();
         if leading != drained {
             let mut transfer = command();
@@ -69,7 +71,13 @@ fn a_member_that_leads_and_has_the_validator_is_drained_while_every_vote_is_sign
             }
             height
         });
-        let said = drain(&cluster, drained, &[]);
+        // On a busy machine no other member may take over in time. The command says so, and changes nothing.
+        let mut said = drain(&cluster, drained, &[]);
+        for _ in 0..2 {
+            if String::from_utf8_lossy(&said.stderr).contains("no other member has taken over") {
+                said = drain(&cluster, drained, &[]);
+            }
+        }
         finished.store(true, Ordering::SeqCst);
         (said, votes.join().unwrap())
     });

@@ -42,13 +42,13 @@ pub(super) fn joined(parts: &[&str]) -> Zeroizing<String> {
     text
 }
 
-/// Whether a key may be shown. A secret in base64 or hex, in a file that was given by mistake, is a key for TOML, too.
+/// Whether a TOML key may be shown. A secret in base64 or hex, in a file that was given by mistake, parses as one, too.
 fn could_be_a_setting(key: &str) -> bool {
     let is_of_a_name = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
     (1..=LONGEST_KEY).contains(&key.len()) && key.chars().all(is_of_a_name)
 }
 
-/// Shorter than 32 bytes in base64.
+/// A secret of 32 bytes has 43 characters in base64.
 const LONGEST_KEY: usize = 40;
 
 /// Adds the nearest known key to serde's "unknown field `a`, expected one of `b`, `c`".

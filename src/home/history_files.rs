@@ -1,4 +1,5 @@
-//! Where a node keeps what it remembers of its votes for the next process: an operator's memory, not a watermark.
+//! Where a node keeps what it remembers of its votes for the next process. It may lack the newest: it can show that a watermark is
+//! too old, never that one is current.
 //!
 //! Two files in turn, written without a sync and never renamed: a file system that makes a replaced file durable at once would
 //! have the next watermark wait for it.

@@ -442,13 +442,14 @@ mod tests {
         });
         let certificates =
             Certificates::first(&Cluster::new(1, members.into(), Vec::new()).unwrap());
-        let life = Incarnation { number: 7, id: [3; 16] };
-        store.commit_blocking(put_incarnation(Batch::new(), life)).unwrap();
+        let incarnation = Incarnation { number: 7, id: [3; 16] };
+        store.commit_blocking(put_incarnation(Batch::new(), incarnation)).unwrap();
         let read = || read_incarnations(&store, &certificates).unwrap();
         let mut book = IncarnationStore::new(store.clone(), &read());
         book.prove(&Tag([6; 16])).unwrap();
         for (member, is_proven) in [(left, true), (two, false)] {
-            book.record(&[SignedIncarnation::begin(&unknown, member, life).unwrap()]).unwrap();
+            book.record(&[SignedIncarnation::begin(&unknown, member, incarnation).unwrap()])
+                .unwrap();
             forget_incarnations(&store, &certificates).unwrap();
             assert_eq!((read().recorded.len(), read().tag.is_some()), (0, is_proven));
         }

@@ -107,7 +107,7 @@ pub(super) struct BeginKeeper {
     others: Option<OtherMembers>,
     /// Held until the engine has been told: a withdrawal comes before that, or too late.
     approved: Mutex<ApprovedStates>,
-    /// The last [`Caller`] that has withdrawn. Used only under that lock.
+    /// The highest [`Caller::number`] of a withdrawal. Used only under the lock of `approved`.
     withdrawn_by: AtomicU64,
     has_approval: Notify,
     /// The chains whose validators are not dialled: they could take this signer instead of the old one.
@@ -241,8 +241,8 @@ impl BeginKeeper {
             drop(approved);
             return self.raise(chain, last, &own, &replies).await;
         }
-        // I2: its operator may have been told since, here or by another member, that the old signer can go on. Not beside an approval,
-        // which keeps that way shut, and must rise to a later state.
+        // I2: its operator may have been told since, here or by another member, that the old signer can go on. Nobody is told that
+        // while this member has an approval, and that one must still rise to a later state.
         let is_given_up =
             caller.has_ended() || caller.number < self.withdrawn_by.load(Ordering::Relaxed);
         if is_given_up && !approved.chains().contains(&chain) {

@@ -331,7 +331,8 @@ pub(super) fn open_lone(
     Ok((found, disk.map_err(NodeError::DiskWentBack)?))
 }
 
-/// A watermark file that was put back beside a newer history, with a count of writes above its own. After a reboot nothing else tells.
+/// If the history is newer than a watermark file: the name of that file, and a count of writes that makes it count as older. After a
+/// reboot nothing else shows that it was put back.
 fn behind_history(home: &Home, chain: &ChainId, key: &KeyId) -> Option<(String, u64)> {
     if has_started_alone(home, chain, key) {
         return None;

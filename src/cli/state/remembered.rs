@@ -7,7 +7,7 @@ use crate::home::{Home, TakenState};
 use crate::node::history_of;
 use crate::types::{ChainId, Hrs, KeyId};
 
-/// Refuses to make the watermark of a node alone anew below what it has written before: nobody else knows what it has signed.
+/// Refuses to make or raise the watermark of a node alone to less than it has written before: nobody else knows what it has signed.
 pub(super) fn check_written(
     home: &Home,
     taken: &TakenState,

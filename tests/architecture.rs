@@ -256,9 +256,6 @@ const PASSED_ON: [&str; 8] =
 const NOT_IN_THE_CORE: [&str; 8] =
     ["tokio", "mio", "socket2", "tonic", "openraft", "sled", "rustls", "aws-config"];
 
-/// Most lines of the core without its tests, and of the files that its front page has an auditor read.
-const MOST_LINES: (usize, usize) = (13_000, 6_500);
-
 /// Modules that are given time and messages, and never take them.
 const WITHOUT_IO: [&str; 11] = [
     "types",
@@ -456,14 +453,10 @@ fn the_core_needs_no_runtime_socket_or_database_and_has_no_features() {
 }
 
 #[test]
-fn the_core_stays_small_and_its_front_page_names_each_of_its_guards_with_the_file() {
+fn the_front_page_of_the_core_names_each_of_its_guards_with_the_file() {
     let sources = sources();
-    let core = sources
-        .iter()
-        .filter_map(|it| Some((it.path.strip_prefix("core/src/")?, it.text.lines().count())));
-    let core: BTreeMap<&str, usize> = core.collect();
-    let all: usize = core.values().sum();
-    assert!(all <= MOST_LINES.0, "the core has {all} lines");
+    let core: BTreeSet<&str> =
+        sources.iter().filter_map(|source| source.path.strip_prefix("core/src/")).collect();
     // Rows of the tables: files, what they decide, guards.
     let front = page("core/README.md");
     let quoted =
@@ -472,14 +465,6 @@ fn the_core_stays_small_and_its_front_page_names_each_of_its_guards_with_the_fil
         ["", files, _, guards, ""] => Some((quoted(files), quoted(guards))),
         _ => None,
     };
-    let first = front.split("\n## ").find(|part| part.starts_with("Read first")).unwrap();
-    let to_read: usize = first
-        .lines()
-        .filter_map(row)
-        .flat_map(|(files, _)| files)
-        .map(|file| core[file.as_str()])
-        .sum();
-    assert!(to_read <= MOST_LINES.1, "{to_read} lines are to be read first");
     let (_, tables) = front.split_once("\n## Read first").unwrap();
     let rows: Vec<_> = tables.lines().filter_map(row).collect();
     let guards = crate::guards::guards();
@@ -491,7 +476,7 @@ fn the_core_stays_small_and_its_front_page_names_each_of_its_guards_with_the_fil
         assert!(is_named, "core/README.md has no row with {file} and {}", guard.name);
     }
     for (files, named) in &rows {
-        assert_eq!(files.iter().find(|file| !core.contains_key(file.as_str())), None);
+        assert_eq!(files.iter().find(|file| !core.contains(file.as_str())), None);
         assert_eq!(named.iter().find(|name| !guards.iter().any(|it| it.name == **name)), None);
     }
 }

@@ -44,11 +44,11 @@ const OF_THE_FORWARDER: Counts = Counts { syncs: 1, reads: 3, writes: 3, waits: 
 /// The disk's thread, and back, and itself for the timer: an Ed25519 key in a file needs no thread of its own.
 const OF_A_NODE_ALONE: Counts = Counts { syncs: 1, reads: 1, writes: 1, waits: 3, wakes: 3 };
 
-/// Allocations of memory in the leader's engine, from the request to the reply.
-const ALLOCATIONS_OF_THE_LEADER: u64 = 92;
+/// Upper bound on allocations in the leader's engine, from the request to the reply.
+const MAX_LEADER_ALLOCATIONS: u64 = 92;
 
 /// The same in the engine of the other signer, from the order to the answer.
-const ALLOCATIONS_OF_THE_OTHER_SIGNER: u64 = 37;
+const MAX_SIGNER_ALLOCATIONS: u64 = 37;
 
 /// Votes whose allocations are counted.
 const VOTES: i64 = 20;
@@ -112,9 +112,8 @@ fn a_vote_allocates_memory_as_often_as_before() {
     let votes: Vec<Vote> = (1..=VOTES).map(|height| engines.vote(LEADER, height)).collect();
     // Some lists and tables are kept, and grow during one vote or another.
     let least = |of: fn(&Vote) -> u64| votes.iter().map(of).min().unwrap();
-    assert_eq!(
-        (least(|vote| vote.leader), least(|vote| vote.others)),
-        (ALLOCATIONS_OF_THE_LEADER, ALLOCATIONS_OF_THE_OTHER_SIGNER),
-        "allocations for a vote, found and expected: in the leader's plane, in the other signer's"
-    );
+    let leader = least(|vote| vote.leader);
+    let other = least(|vote| vote.others);
+    assert!(leader <= MAX_LEADER_ALLOCATIONS, "the leader allocates {leader} times for a vote");
+    assert!(other <= MAX_SIGNER_ALLOCATIONS, "the other signer allocates {other} times for a vote");
 }

@@ -17,8 +17,8 @@ use crate::support::process::{Process, tail};
 use crate::support::{cluster, ports};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// 0.1.0 and 0.2.0.
-const RELEASES: [&str; 2] = ["f7afe86", "fbaa0c1"];
+/// The commit of each release, oldest first.
+const RELEASES: [&str; 3] = ["f7afe86", "fbaa0c1", "0a6145b"];
 /// What the homes there have signed last.
 const LAST: i64 = 149;
 
@@ -122,6 +122,11 @@ fn a_threshold_cluster_of_f7afe86_goes_on_with_both_chains_and_takes_its_share_f
 #[test]
 fn a_threshold_cluster_of_fbaa0c1_goes_on_with_both_chains_and_takes_its_share_files() {
     threshold_cluster_goes_on("fbaa0c1", LAST + 5);
+}
+
+#[test]
+fn a_threshold_cluster_of_0a6145b_goes_on_with_both_chains_and_takes_its_share_files() {
+    threshold_cluster_goes_on("0a6145b", LAST + 5);
 }
 
 fn threshold_cluster_goes_on(commit: &str, last_of_a: i64) {

@@ -23,6 +23,9 @@ const MOST_SEARCHED: i64 = 1000;
 const MOST_PAGES: usize = 100;
 /// Longest text of the node that is shown, in bytes.
 const MOST_TEXT: usize = 200;
+/// The values of `block_id_flag` for a nil precommit. Berachain's aggregated commits use 6 and 7
+/// for nil, and 4 and 5 for the block.
+const NIL_FLAGS: [i64; 3] = [3, 6, 7];
 /// Parts of the errors for a height that a node does not have any more.
 const PRUNED: [&str; 2] = ["is not available", "could not find validator set"];
 
@@ -147,7 +150,7 @@ where
         // An absent precommit has no address.
         let own = signatures.iter().find(|it| self.is_own(it, "/validator_address"));
         Ok(Some(match own.map(|own| number(own, "/block_id_flag")).transpose()? {
-            Some(3) => InBlock::Nil,
+            Some(flag) if NIL_FLAGS.contains(&flag) => InBlock::Nil,
             Some(flag) if flag > 1 => InBlock::Commit,
             _ => match self
                 .is_in_set(height, text(&answer, "/signed_header/header/validators_hash"))?
@@ -298,6 +301,34 @@ mod tests {
         assert_eq!(compare("ccc!cc", Some(2), 6).0, "3:c");
         assert_eq!(compare("ccaac", None, 5).0, "4:a", "the past is not this cluster's");
         assert_eq!(compare("ccaac", Some(4), 5).0, "");
+    }
+
+    #[test]
+    fn aggregated_commits_tell_precommits_for_the_block_from_nil_ones() {
+        let recorded = include_str!("../../tests/vectors/berachain-rpc.json");
+        let recorded: Value = serde_json::from_str(recorded).unwrap();
+        let mut flags = std::collections::BTreeSet::new();
+        for block in recorded["heights"].as_array().unwrap() {
+            let get = |path: &str| {
+                let call = if path.starts_with("/commit") { "commit" } else { "validators" };
+                Ok(block[call].to_string())
+            };
+            let signatures = list(&block["commit"], "/result/signed_header/commit/signatures");
+            let validators = list(&block["validators"], "/result/validators");
+            for (signature, validator) in signatures.unwrap().iter().zip(validators.unwrap()) {
+                let flag = number(signature, "/block_id_flag").unwrap();
+                let expected = match flag {
+                    4 | 5 => InBlock::Commit,
+                    6 | 7 => InBlock::Nil,
+                    _ => InBlock::Absent,
+                };
+                let address = text(validator, "/address").to_owned();
+                let mut comparison = Comparison::new(get, String::new(), address);
+                assert_eq!(comparison.vote_at(1), Ok(Some(expected)), "flag {flag}");
+                flags.insert(flag);
+            }
+        }
+        assert_eq!(Vec::from_iter(flags), [1, 4, 5, 6, 7]);
     }
 
     #[test]

@@ -25,8 +25,13 @@ groups:
           runbook: docs/alerts.md#cosignervotesstopped
 
       # Longer than the range, so that one gap, such as a restart of the validator, is no alert.
+      # With `rpc`, a vote can be both signed and missed, so the blocks alone decide. The second
+      # comparison covers chains without `rpc`.
       - alert: CosignerVotesMissed
         expr: |
+          sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit="absent"}[5m]))
+            > sum by (job, chain_id) (increase(cosigner_compared_blocks_total{precommit=~"commit|nil"}[5m]))
+          or
           sum by (job, chain_id) (increase(cosigner_missed_precommits_total[5m]))
             > sum by (job, chain_id) (increase(cosigner_sign_requests_total{kind="precommit", result="signed"}[5m]))
         for: 10m

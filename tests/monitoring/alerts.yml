@@ -82,6 +82,24 @@ tests:
           - { labels: 'ALERTS{alertname="CosignerVotesMissed", alertstate="firing", chain_id="most", job="cosigner", severity="warning"}', value: 1 }
           - { labels: 'ALERTS{alertname="CosignerVotesMissed", alertstate="firing", chain_id="some", job="cosigner", severity="warning"}', value: 1 }
 
+  # With rpc, every vote is signed. Nine in ten are absent from the blocks of one chain, and four in
+  # ten from those of another.
+  - interval: 1m
+    input_series:
+      - { series: 'cosigner_missed_precommits_total{job="cosigner", instance="a", chain_id="most"}', values: "0+9x60" }
+      - { series: 'cosigner_sign_requests_total{job="cosigner", instance="a", chain_id="most", kind="precommit", result="signed"}', values: "0+10x60" }
+      - { series: 'cosigner_compared_blocks_total{job="cosigner", instance="a", chain_id="most", precommit="absent"}', values: "0+9x60" }
+      - { series: 'cosigner_compared_blocks_total{job="cosigner", instance="a", chain_id="most", precommit="commit"}', values: "0+1x60" }
+      - { series: 'cosigner_missed_precommits_total{job="cosigner", instance="a", chain_id="some"}', values: "0+4x60" }
+      - { series: 'cosigner_sign_requests_total{job="cosigner", instance="a", chain_id="some", kind="precommit", result="signed"}', values: "0+10x60" }
+      - { series: 'cosigner_compared_blocks_total{job="cosigner", instance="a", chain_id="some", precommit="absent"}', values: "0+4x60" }
+      - { series: 'cosigner_compared_blocks_total{job="cosigner", instance="a", chain_id="some", precommit="commit"}', values: "0+6x60" }
+    promql_expr_test:
+      - expr: ALERTS{alertstate="firing", severity="critical"}
+        eval_time: 13m
+        exp_samples:
+          - { labels: 'ALERTS{alertname="CosignerVotesMissed", alertstate="firing", chain_id="most", job="cosigner", severity="critical"}', value: 1 }
+
   # A wrong share, once; it is forgotten after an hour. Slow disks and restarts cause the rest.
   - interval: 1m
     input_series:

@@ -17,7 +17,7 @@ pub use control::{Connection, ConnectionState, Control};
 pub use run::run;
 use std::future::Future;
 
-use crate::privval::{Dialect, RawBytes, RawMessage, RawRefused, SignRequest};
+use crate::privval::{Dialect, RawBytes, RawMessage, RawRefused, SignRequest, VoteEncoding};
 use crate::signing::{RawVerdict, Verdict};
 use crate::types::{ChainId, PublicKey};
 
@@ -30,6 +30,11 @@ pub trait Sign: Clone + Send + Sync + 'static {
     /// The privval dialect of a chain's validators, from the settings.
     fn dialect(&self, _chain: &ChainId) -> Dialect {
         Dialect::default()
+    }
+
+    /// The vote encoding of a chain, from the settings.
+    fn vote_encoding(&self, _chain: &ChainId) -> VoteEncoding {
+        VoteEncoding::default()
     }
 
     /// Reports that a validator's request contradicts this signer's settings; `None` when they

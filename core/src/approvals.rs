@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use sha2::{Digest as _, Sha256};
 
-use crate::privval::{Dialect, Extension, Fields, RawAllowed, RawRefused, sign_bytes};
+use crate::privval::{Dialect, Extension, Fields, RawAllowed, RawRefused, VoteEncoding};
 use crate::protocol::{Approval, SessionId};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId};
 
@@ -30,6 +30,8 @@ pub struct Approving {
     pub chain: ChainId,
     /// The privval dialect, which also determines the raw bytes that this member may sign.
     pub dialect: Dialect,
+    /// How this cosigner builds the sign bytes of a vote.
+    pub vote_encoding: VoteEncoding,
     /// The key.
     pub key: KeyId,
     /// The vote or proposal to sign.
@@ -146,7 +148,7 @@ impl ApprovalSet {
         let Approving { chain, key, fields, extension, dialect, .. } = &approving;
         let raw = extension.as_ref().and_then(Extension::non_rp);
         let non_rp = raw.map(|raw| RawAllowed::non_rp_extension(dialect, raw)).transpose()?;
-        let vote = sign_bytes(chain, fields);
+        let vote = approving.vote_encoding.sign_bytes(chain, fields);
         let content = content_hash(key, &vote, extension.as_ref());
         Ok(Self { approving, content, vote, non_rp, approved: BTreeSet::new(), needed: None })
     }

@@ -9,7 +9,7 @@ use crate::frost::{
     VerifyingShare,
 };
 use crate::key_share::KeyShare;
-use crate::privval::{Dialect, Extension, RawAllowed, RawRefused};
+use crate::privval::{Dialect, Extension, Fields, RawAllowed, RawRefused, VoteEncoding};
 use crate::types::{
     Algorithm, ChainId, ClusterKey, KeyId, MemberId, PublicKey, SetupHash, Signature, Threshold,
     UnfitKey, Verifier,
@@ -60,6 +60,8 @@ pub struct PublicPart {
     pub members: BTreeSet<MemberId>,
     /// How the validators of this chain speak, and what the settings let them request.
     pub dialect: Dialect,
+    /// How this cosigner builds the sign bytes of a vote.
+    pub vote_encoding: VoteEncoding,
 }
 
 /// The shares of an Ed25519 key.
@@ -171,6 +173,7 @@ impl ChainKey {
             generation: listed.generation,
             members: listed.verifying_shares.keys().copied().collect(),
             dialect: Dialect::default(),
+            vote_encoding: VoteEncoding::default(),
         };
         Ok(Self { public, message_limit: None, held })
     }
@@ -195,6 +198,7 @@ impl ChainKey {
             generation: 0,
             members,
             dialect: Dialect::default(),
+            vote_encoding: VoteEncoding::default(),
         };
         Ok(Self { public, message_limit, held: Held::Whole })
     }
@@ -203,6 +207,17 @@ impl ChainKey {
     pub fn with_dialect(mut self, dialect: Dialect) -> Self {
         self.public.dialect = dialect;
         self
+    }
+
+    /// Sets how the sign bytes of a vote are built.
+    pub fn with_vote_encoding(mut self, vote_encoding: VoteEncoding) -> Self {
+        self.public.vote_encoding = vote_encoding;
+        self
+    }
+
+    /// The bytes that this key signs for a vote or proposal.
+    pub fn sign_bytes(&self, fields: &Fields) -> Vec<u8> {
+        self.vote_encoding.sign_bytes(&self.chain, fields)
     }
 
     /// The receipt for the raw bytes of an extension, if it has any and the settings of this member

@@ -7,6 +7,7 @@ mod fields;
 mod raw;
 mod reply;
 mod request;
+mod vote_encoding;
 mod wire;
 
 pub use canonical::{
@@ -21,6 +22,7 @@ pub use fields::{BlockId, Fields, FieldsDiff, Hash, Kind, Proposal, Vote, VoteKi
 pub use raw::{MAX_RAW_BYTES, RawAllowed, RawMessage, RawRefused};
 pub use reply::{Echo, Reply, ReplyError, ReplyKind, SignedReply};
 pub use request::{InvalidRequest, Request, RequestError, parse, parse_for};
+pub use vote_encoding::VoteEncoding;
 
 /// The messages of `proto/privval.proto`, as decoded and not yet checked.
 #[allow(missing_docs, clippy::all, clippy::pedantic)]

@@ -4,10 +4,12 @@ use std::collections::BTreeMap;
 
 use crate::frost::{FrostError, RawShare, SigningPackage};
 use crate::key::ChainKey;
-use crate::privval::{Extension, ExtensionSignature, Fields, FieldsDiff, sign_bytes};
+use crate::privval::{Extension, ExtensionSignature, Fields, FieldsDiff};
 use crate::types::{Hrs, MemberId, Signature, Timestamp};
 
 /// Fields and a signature that verified over their sign bytes under the validator's key.
+///
+/// It holds only what the signature covers: a timestamp that is not signed is not kept.
 #[derive(Clone, Debug)]
 pub struct Verified {
     fields: Fields,
@@ -17,9 +19,9 @@ pub struct Verified {
 impl Verified {
     /// I5: verifies a signature from any source: an aggregate, a peer or the Raft state.
     pub fn check(key: &ChainKey, fields: &Fields, signature: &Signature) -> Option<Self> {
-        let message = sign_bytes(&key.chain, fields);
+        let message = key.sign_bytes(fields);
         let accepted = key.verifier.accepts(&message, signature);
-        accepted.then(|| Self { fields: fields.clone(), signature: signature.clone() })
+        accepted.then(|| Self::new(key, fields, signature.clone()))
     }
 
     /// I5: adds shares up. `frost` verifies the sum over the message of the package, so that must be these fields.
@@ -30,10 +32,14 @@ impl Verified {
         package: &SigningPackage,
         shares: &BTreeMap<MemberId, RawShare>,
     ) -> Result<Self, FrostError> {
-        if !package.is_over(&key.public_key, &sign_bytes(&key.chain, fields)) {
+        if !package.is_over(&key.public_key, &key.sign_bytes(fields)) {
             return Err(FrostError::InvalidAggregate);
         }
-        Ok(Self { fields: fields.clone(), signature: key.aggregate(package, shares)? })
+        Ok(Self::new(key, fields, key.aggregate(package, shares)?))
+    }
+
+    fn new(key: &ChainKey, fields: &Fields, signature: Signature) -> Self {
+        Self { fields: key.vote_encoding.signed_fields(fields), signature }
     }
 
     /// The fields that it covers.
@@ -122,7 +128,7 @@ mod tests {
         }
         let own = dealt.shares.remove(&MemberId::FIRST).unwrap();
         let key = ChainKey::new(MemberId::FIRST, &listed, SetupHash([0; 32]), own).unwrap();
-        let package = key.package(&commitments, &sign_bytes(&key.chain, &prevote(5))).unwrap();
+        let package = key.package(&commitments, &key.sign_bytes(&prevote(5))).unwrap();
         let share = |(member, nonces)| {
             let share = dealt.shares.get(&member).unwrap_or(&key.split().unwrap().share);
             (member, sign(nonces, member, share, &package).unwrap())

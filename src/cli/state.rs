@@ -17,13 +17,12 @@ use std::time::SystemTime;
 
 use super::Failure;
 use super::address::{chain_id, unknown_chain, which_chain};
-use crate::config::ConfigError;
+use crate::config::{ChainSettings, ConfigError, Overrides};
 use crate::home::{Home, LoadError, TakenState, consensus_keys, take_state};
 use crate::node::{
     NodeError, above_lone_writes, check_lone_disk, note_older_disk, note_older_member,
     renew_lone_disk,
 };
-use crate::privval::sign_bytes;
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
 use crate::watermark::{
     self, Fault, FileError, Mark, Record, Stored, WatermarkFile, is_floor, peek,
@@ -126,7 +125,10 @@ fn show(home: &Home, json: bool, is_older: bool) -> Result<(), Failure> {
     };
     let found = watermark::list(&home.watermarks())?;
     if json {
-        let found: Vec<_> = found.iter().map(|one| as_json(one, &keys)).collect();
+        // A home whose last chain was removed has no valid settings, but still has watermarks.
+        let settings = home.settings(&Overrides::default());
+        let chains = settings.map(|settings| settings.chains).unwrap_or_default();
+        let found: Vec<_> = found.iter().map(|one| as_json(one, &keys, &chains)).collect();
         let text = serde_json::Value::from(found);
         super::print(&format!("{text:#}\n"))?;
     } else if found.is_empty() {
@@ -149,6 +151,7 @@ fn show(home: &Home, json: bool, is_older: bool) -> Result<(), Failure> {
 fn as_json(
     one: &Result<Stored, FileError>,
     keys: &BTreeMap<KeyId, PublicKey>,
+    chains: &[ChainSettings],
 ) -> serde_json::Value {
     let stored = match one {
         Ok(stored) => stored,
@@ -160,7 +163,10 @@ fn as_json(
         }
     };
     let mark = stored.record.mark();
-    let fields = mark.and_then(Mark::fields);
+    let settings = chains.iter().find(|chain| chain.id == stored.chain);
+    let encoding = settings.map(|chain| chain.vote_encoding).unwrap_or_default();
+    let sign_bytes =
+        mark.and_then(Mark::fields).map(|fields| encoding.sign_bytes(&stored.chain, fields));
     serde_json::json!({
         "chain_id": stored.chain.as_str(),
         "key_id": stored.key.to_string(),
@@ -170,7 +176,7 @@ fn as_json(
             "round": mark.hrs().round.get(),
             "step": mark.hrs().step.number(),
         })),
-        "signbytes": fields.map(|fields| hex::encode_upper(sign_bytes(&stored.chain, fields))),
+        "signbytes": sign_bytes.map(hex::encode_upper),
         "ceiling": stored.record.ceiling().map(Height::get),
         "writes": stored.seq,
         "at_unix_ms": stored.record.at().0,

@@ -63,6 +63,7 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
         list.put("privval_version", quoted(chain.dialect.version));
         list.put("non_rp_extensions", chain.dialect.non_rp_extensions.to_string());
         list.put("raw_bytes", quoted(chain.dialect.raw_bytes));
+        list.put("vote_encoding", quoted(chain.vote_encoding));
         list.put("bech32_prefix", quoted(chain.bech32_prefix.as_str()));
         list.put("rpc", chain.rpc.as_ref().map(|rpc| quoted(format!("http://{rpc}"))));
         list.table(&format!("{name}.height_jump"), said.and_then(|said| said.get("height_jump")));
@@ -159,6 +160,7 @@ mod tests {
                 "chain.\"c\".privval_version = \"v1\" false",
                 "chain.\"c\".non_rp_extensions = false false",
                 "chain.\"c\".raw_bytes = \"off\" false",
+                "chain.\"c\".vote_encoding = \"standard\" false",
                 "chain.\"c\".bech32_prefix = \"cosmos\" false",
                 "chain.\"c\".height_jump.most = 10000 false",
                 "chain.\"c\".height_jump.per_second = 20 false",
@@ -167,6 +169,7 @@ mod tests {
                 "chain.\"d\".privval_version = \"v2\" true",
                 "chain.\"d\".non_rp_extensions = true true",
                 "chain.\"d\".raw_bytes = \"celestia\" true",
+                "chain.\"d\".vote_encoding = \"standard\" false",
                 "chain.\"d\".bech32_prefix = \"osmo\" true",
                 "chain.\"d\".height_jump.most = 10000 false",
                 "chain.\"d\".height_jump.per_second = 5 true",

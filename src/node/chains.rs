@@ -17,7 +17,7 @@ use crate::config::{Bech32Prefix, GiveUp, KeySource};
 use crate::history::{Event, History};
 use crate::home::{LoadedChain, LoadedKey, LoadedWatermark};
 use crate::ops::SharedDurations;
-use crate::privval::Dialect;
+use crate::privval::{Dialect, VoteEncoding};
 use crate::signing::{ChainKey, ChainKeyError, Snapshot, Start, Starting, WholeKeyInfo};
 use crate::types::{ChainId, Cluster, Hrs, MemberId, PublicKey, Threshold};
 use crate::watermark::{FileError, ReadFile, Record, WatermarkFile, Watermarked, file_name};
@@ -32,6 +32,7 @@ pub(super) struct KeyFacts {
     pub(super) backend: &'static str,
     pub(super) is_whole: bool,
     pub(super) dialect: Dialect,
+    pub(super) vote_encoding: VoteEncoding,
     /// The prefix of its bech32 addresses.
     pub(super) prefix: Bech32Prefix,
     /// How long its watermark writes took.
@@ -129,8 +130,7 @@ impl ChainParts {
                 ChainKey::whole(info)?
             }
         };
-        let dialect = settings.dialect;
-        let key = key.with_dialect(dialect);
+        let key = key.with_dialect(settings.dialect).with_vote_encoding(settings.vote_encoding);
         let backend = match &settings.key {
             KeySource::Threshold => "threshold",
             KeySource::Whole(source) => source.name(),
@@ -144,7 +144,8 @@ impl ChainParts {
             first_threshold: key.threshold,
             backend,
             is_whole: key.is_whole(),
-            dialect,
+            dialect: key.dialect,
+            vote_encoding: key.vote_encoding,
             prefix: settings.bech32_prefix,
             writes: writes.clone(),
         };

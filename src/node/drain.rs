@@ -126,7 +126,7 @@ mod tests {
     use super::*;
     use crate::config::Bech32Prefix;
     use crate::ops::SharedDurations;
-    use crate::privval::Dialect;
+    use crate::privval::{Dialect, VoteEncoding};
     use crate::signing::{ChainSnapshot, PeerSnapshot};
     use crate::types::{Incarnation, PublicKey, Threshold, UnixMillis};
     use crate::watermark::{Elsewhere, Record};
@@ -140,6 +140,7 @@ mod tests {
             backend: "threshold",
             is_whole,
             dialect: Dialect::default(),
+            vote_encoding: VoteEncoding::default(),
             prefix: Bech32Prefix::default(),
             writes: SharedDurations::default(),
         };

@@ -11,6 +11,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 use tracing::{info, warn};
 
+use super::chains::KeyFacts;
 use super::clock::wall;
 use super::control_socket::line::{ControlReply, ControlRequest, MadeShares};
 use super::event::{EngineStatus, Event};
@@ -23,7 +24,6 @@ use crate::home::{
     HeldGeneration, KeyShares, KnownShares, MemberChange, PresentShares, RunningHome, generation_of,
 };
 use crate::key_share::KeyShare;
-use crate::privval::Dialect;
 use crate::protocol::KnownSigners;
 use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};
 use crate::types::{Algorithm, ChainId, Cluster, ClusterKey, MemberId};
@@ -49,8 +49,8 @@ pub(super) type ShareMaker = Member<OtherMembers, HomeVault>;
 pub(super) struct HomeVault {
     home: RunningHome,
     me: MemberId,
-    /// How the validators of the chains speak that this process serves.
-    dialects: BTreeMap<ChainId, Dialect>,
+    /// The chains that this process serves.
+    chains: BTreeMap<ChainId, KeyFacts>,
     events: UnboundedSender<Event>,
     /// Held while the home is used: one at a time.
     known: Arc<Mutex<Known>>,
@@ -315,14 +315,14 @@ impl HomeVault {
     pub(super) fn new(
         home: RunningHome,
         me: MemberId,
-        dialects: BTreeMap<ChainId, Dialect>,
+        chains: BTreeMap<ChainId, KeyFacts>,
         events: UnboundedSender<Event>,
     ) -> Self {
-        Self { home, me, dialects, events, known: Arc::default(), brought: Arc::default() }
+        Self { home, me, chains, events, known: Arc::default(), brought: Arc::default() }
     }
 
     fn serves(&self, chain: &ChainId) -> bool {
-        self.dialects.contains_key(chain)
+        self.chains.contains_key(chain)
     }
 
     fn brought(&self, key: &ClusterKey) -> Option<Brought> {
@@ -426,14 +426,14 @@ impl HomeVault {
     ) -> Result<T, String> {
         self.count_change().await?;
         let (changed, me) = (chain.clone(), self.me);
-        let dialect = self.dialects.get(chain).copied();
+        let served = self.chains.get(chain).cloned();
         let (done, input) = self
             .blocking(move |home, known| {
                 known.remove(&changed);
                 let open = home.open()?;
                 let done = change(&open)?;
-                let input = match dialect {
-                    Some(dialect) => given(&open, me, dialect, &changed).transpose()?,
+                let input = match served {
+                    Some(facts) => given(&open, me, &facts, &changed).transpose()?,
                     // Others are told of it at once, though this process does not serve the chain.
                     None => unserved(home, &open, me, &changed)?,
                 };
@@ -486,7 +486,7 @@ fn unserved(
 fn given(
     shares: &KeyShares<'_>,
     me: MemberId,
-    dialect: Dialect,
+    facts: &KeyFacts,
     chain: &ChainId,
 ) -> Option<Result<Input, String>> {
     let PresentShares { listed, held, generations, unsettled } = match shares.present(chain) {
@@ -494,7 +494,8 @@ fn given(
         Err(why) => return Some(Err(why)),
     };
     let input = || {
-        let key = ChainKey::new(me, &listed, held.key_hash, held.share)?.with_dialect(dialect);
+        let key = ChainKey::new(me, &listed, held.key_hash, held.share)?;
+        let key = key.with_dialect(facts.dialect).with_vote_encoding(facts.vote_encoding);
         let others = others_of(me, &key, generations)?;
         Ok::<Input, ChainKeyError>(Input::Generations { key: Arc::new(key), others, unsettled })
     };
@@ -510,7 +511,7 @@ pub(super) fn others_of(
     let others = generations.into_iter().filter(|held| held.setup != key.setup);
     let chain_key = |held: HeldGeneration| {
         let other = ChainKey::new(me, &held.key, held.setup, held.share)?;
-        Ok(Arc::new(other.with_dialect(key.dialect)))
+        Ok(Arc::new(other.with_dialect(key.dialect).with_vote_encoding(key.vote_encoding)))
     };
     others.map(chain_key).collect()
 }

@@ -21,7 +21,7 @@ use super::raft_transport::Incoming;
 use crate::config::ValidatorSettings;
 use crate::peer::{self, Setup};
 use crate::privval::noise::Identity;
-use crate::privval::{Dialect, RawMessage, SignRequest};
+use crate::privval::{Dialect, RawMessage, SignRequest, VoteEncoding};
 use crate::signing::{Input, RawVerdict, Verdict};
 use crate::types::{ChainId, PublicKey};
 use crate::validator::{self, Control, Sign};
@@ -155,6 +155,10 @@ impl Sign for Signer {
 
     fn dialect(&self, chain: &ChainId) -> Dialect {
         self.chains.get(chain).map(|facts| facts.dialect).unwrap_or_default()
+    }
+
+    fn vote_encoding(&self, chain: &ChainId) -> VoteEncoding {
+        self.chains.get(chain).map(|facts| facts.vote_encoding).unwrap_or_default()
     }
 
     fn misfit(&self, chain: &ChainId, why: Option<String>) {

@@ -492,9 +492,8 @@ impl Place {
                 let _ = events.send(Event::Input(input));
             }
         }
-        let dialects = parts.facts.iter().map(|(chain, facts)| (chain.clone(), facts.dialect));
         let running = RunningHome { home: home.clone(), cipher: member.shares.cipher.clone() };
-        let vault = HomeVault::new(running, me, dialects.collect(), events.clone());
+        let vault = HomeVault::new(running, me, parts.facts.clone(), events.clone());
         let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
         let begins =
             BeginKeeper::start(me, home, chains, events, &parts.history, Some(others.clone()));

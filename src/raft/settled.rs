@@ -4,7 +4,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use serde::{Deserialize, Serialize};
 
-use crate::privval::{CanonicalError, parse_sign_bytes};
+use crate::privval::{CanonicalError, VoteEncoding};
 use crate::types::{Algorithm, ChainId, ChainIdError, Hrs, KeyId, PublicKeyError, Signature};
 
 /// Longest sign bytes that are replicated. Those of real votes and proposals have less than 256.
@@ -18,7 +18,7 @@ const MAX_SIGNATURE_BYTES: usize = 4096;
 pub struct Settled {
     pub chain: ChainId,
     pub key: KeyId,
-    /// Canonical sign bytes of the vote or proposal.
+    /// The signed bytes of the vote or proposal, in the chain's vote encoding.
     pub sign_bytes: Vec<u8>,
     pub signature: Signature,
 }
@@ -53,7 +53,7 @@ impl Settled {
     /// Fails if members would ignore the entry.
     pub fn hrs(&self) -> Result<Hrs, SettledError> {
         self.check_lengths()?;
-        let (chain, fields) = parse_sign_bytes(&self.sign_bytes)?;
+        let (chain, fields) = VoteEncoding::parse_any(&self.sign_bytes)?;
         if chain != self.chain {
             return Err(SettledError::Chain { expected: self.chain.clone(), found: chain });
         }

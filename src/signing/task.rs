@@ -153,7 +153,7 @@ impl Packages {
     fn make(self) -> Done {
         let Self { key, session, fields, extension, rounds } = self;
         let package = |(id, part, commitments): (u32, Part, BTreeMap<_, _>)| {
-            let message = message_of(part, &key.chain, &fields, extension.as_ref())?;
+            let message = message_of(part, &key, &fields, extension.as_ref())?;
             Some((id, key.package(&commitments, &message).ok()?))
         };
         let packages = rounds.into_iter().filter_map(package).collect();
@@ -167,7 +167,7 @@ impl Sum {
         let vote = content.wants_vote.then(|| self.of_part(0)).flatten();
         let signatures = Signatures { vote, extension: self.of_part(1), non_rp: self.of_part(2) };
         let message =
-            |part| message_of(part, &self.key.chain, &content.fields, content.extension.as_ref());
+            |part| message_of(part, &self.key, &content.fields, content.extension.as_ref());
         let made = Made::check(&self.key, content, signatures).ok();
         self.summed(made, || Part::ALL.into_iter().filter_map(message).collect())
     }
@@ -209,6 +209,10 @@ impl Check {
         let Self { key, fields, extension, signed } = self;
         let fields = fields.with_timestamp(signed.timestamp);
         let verified = Verified::check(key, &fields, &signed.signature)?;
+        // The reply carries this timestamp, and not every vote encoding signs it.
+        if verified.fields().timestamp() != signed.timestamp {
+            return None;
+        }
         let signature = signed.extension_signature.as_ref();
         extension_is_signed(key, fields.hrs(), extension.as_ref(), signature).then_some(verified)
     }

@@ -3,27 +3,37 @@
 use std::borrow::Cow;
 
 use crate::backend::{KeyFault, Signatures};
-use crate::privval::{Extension, ExtensionSignature, Fields, parse_sign_bytes, sign_bytes};
+use crate::privval::{Extension, ExtensionSignature, Fields, VoteEncoding};
 use crate::protocol::Part;
 use crate::raft::Settled;
-use crate::types::ChainId;
+use crate::watermark::Mark;
 use cosigner_core::key::ChainKey;
 use cosigner_core::verified::{Verified, extension_is_signed};
 
-/// A replicated entry whose signature verifies.
+/// A replicated entry whose signature verifies in the key's vote encoding, so that it can answer a
+/// request.
 pub(crate) fn replicated(key: &ChainKey, settled: &Settled) -> Option<Verified> {
-    let (chain, fields) = parse_sign_bytes(&settled.sign_bytes).ok()?;
+    let (chain, fields) = VoteEncoding::parse_any(&settled.sign_bytes).ok()?;
     if chain != key.chain {
         return None;
     }
     Verified::check(key, &fields, &settled.signature)
 }
 
+/// What a replicated entry proves that the key has signed. The vote encoding does not matter here:
+/// a signature from before the setting was changed still rules out another block at its step.
+pub(crate) fn replicated_mark(key: &ChainKey, settled: &Settled) -> Option<Mark> {
+    let (chain, fields) = VoteEncoding::parse_any(&settled.sign_bytes).ok()?;
+    let is_proof =
+        chain == key.chain && key.verifier.accepts(&settled.sign_bytes, &settled.signature);
+    is_proof.then(|| Mark::signed(fields))
+}
+
 pub(crate) fn settled(key: &ChainKey, verified: &Verified) -> Settled {
     Settled {
         chain: key.chain.clone(),
         key: key.id,
-        sign_bytes: sign_bytes(&key.chain, verified.fields()),
+        sign_bytes: key.sign_bytes(verified.fields()),
         signature: verified.signature().clone(),
     }
 }
@@ -70,13 +80,13 @@ pub(crate) struct Content {
 /// The bytes to sign for a part. `None` if there is no such part.
 pub(crate) fn message_of<'e>(
     part: Part,
-    chain: &ChainId,
+    key: &ChainKey,
     fields: &Fields,
     extension: Option<&'e Extension>,
 ) -> Option<Cow<'e, [u8]>> {
     Some(match part {
-        Part::Vote => Cow::Owned(sign_bytes(chain, fields)),
-        Part::Extension => Cow::Owned(extension?.sign_bytes(chain, fields.hrs())),
+        Part::Vote => Cow::Owned(key.sign_bytes(fields)),
+        Part::Extension => Cow::Owned(extension?.sign_bytes(&key.chain, fields.hrs())),
         Part::NonRp => Cow::Borrowed(extension?.non_rp()?),
     })
 }

@@ -15,7 +15,8 @@ use super::{Address, Sign};
 use crate::privval::noise::PeerId;
 use crate::privval::{
     Dialect, Echo, Extension, FramingError, MAX_REQUEST_BYTES, MessageReader, RawMessage,
-    RawRefused, Reply, ReplyKind, Request, RequestError, parse_for, write_message,
+    RawRefused, Reply, ReplyKind, Request, RequestError, SignRequest, VoteEncoding, parse_for,
+    write_message,
 };
 use crate::protocol::Signed;
 use crate::signing::{RawVerdict, Verdict};
@@ -47,6 +48,8 @@ enum Misfit {
     Chain,
     /// The validator asks for extensions that are turned off here.
     Extension,
+    /// The node's votes do not match `vote_encoding`.
+    VoteEncoding,
 }
 
 impl<S: Sign> Responder<S> {
@@ -149,7 +152,7 @@ impl<S: Sign> Responder<S> {
                 self.refuse_chain(echo.kind(), &chain)
             }
             Ok(Request::Sign { request, echo, .. }) => {
-                self.check_extension(&dialect, request.extension.as_ref());
+                self.check_settings(&dialect, &request);
                 let verdict =
                     timeout(ANSWER_TIMEOUT, self.signer.sign(self.chain.clone(), request)).await;
                 if matches!(verdict, Ok(Verdict::Repeated(_))) {
@@ -188,12 +191,27 @@ impl<S: Sign> Responder<S> {
     }
 
     /// Reports whether a signing request for the right chain matches the settings.
-    fn check_extension(&mut self, dialect: &Dialect, extension: Option<&Extension>) {
-        let has_non_rp = extension.is_some_and(|extension| extension.non_rp().is_some());
+    fn check_settings(&mut self, dialect: &Dialect, request: &SignRequest) {
+        let at = &self.address;
+        let has_non_rp = request.extension.as_ref().and_then(Extension::non_rp).is_some();
+        let configured = self.signer.vote_encoding(&self.chain);
+        let observed = VoteEncoding::of_request(&request.fields);
+
         if has_non_rp && !dialect.non_rp_extensions {
-            let (at, why) = (&self.address, RawRefused::NonRpExtensions);
+            let why = RawRefused::NonRpExtensions;
             self.misfit = Some(Misfit::Extension);
             self.signer.misfit(&self.chain, Some(format!("the validator at {at}: {why}")));
+        } else if let Some(observed) = observed.filter(|observed| *observed != configured) {
+            let has = if observed == VoteEncoding::Standard { "have a" } else { "have no" };
+            let why = format!(
+                "votes of the node at {at} {has} timestamp, so the chain will reject their \
+                 signatures: set vote_encoding = \"{observed}\" on every cosigner, and run \
+                 `cosigner reload`"
+            );
+            self.misfit = Some(Misfit::VoteEncoding);
+            self.signer.misfit(&self.chain, Some(why));
+        } else if observed.is_none() && self.misfit == Some(Misfit::VoteEncoding) {
+            // A proposal is the same in every encoding, so it does not clear the mismatch.
         } else if self.misfit.take().is_some() {
             self.signer.misfit(&self.chain, None);
         }
@@ -344,7 +362,7 @@ mod tests {
             Some(PublicKey::ed25519([7; 32]))
         }
 
-        async fn sign(&self, _: ChainId, _: crate::privval::SignRequest) -> Verdict {
+        async fn sign(&self, _: ChainId, _: SignRequest) -> Verdict {
             std::future::pending().await
         }
     }

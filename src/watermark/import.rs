@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, Error as _};
 
 use super::Mark;
-use crate::privval::{CanonicalError, parse_sign_bytes};
+use crate::privval::{CanonicalError, VoteEncoding};
 use crate::types::{ChainId, Height, Hrs, HrsError, Round, Step};
 
 /// The program that wrote a state file.
@@ -212,7 +212,7 @@ impl State {
         if self.sign_bytes.is_empty() {
             return Ok(Some(Mark::bytes_unknown(last_possible(height, round, self.step)?)));
         }
-        let (found, fields) = parse_sign_bytes(&self.sign_bytes)?;
+        let (found, fields) = VoteEncoding::parse_any(&self.sign_bytes)?;
         if found != *chain {
             return Err(ImportError::OtherChain { expected: chain.clone(), found });
         }

@@ -13,7 +13,9 @@ use cosigner_core::approvals::{ApprovalSet, Approved, Approving};
 use cosigner_core::frost::HedgeSecret;
 use cosigner_core::key::{ChainKey, WholeKeyInfo};
 use cosigner_core::participant::{Caller, Participant, Starting};
-use cosigner_core::privval::{BlockId, Dialect, Extension, Fields, Vote, VoteKind, sign_bytes};
+use cosigner_core::privval::{
+    BlockId, Dialect, Extension, Fields, Vote, VoteEncoding, VoteKind, sign_bytes,
+};
 use cosigner_core::protocol::{ApprovalRequest, Carried, SessionId};
 use cosigner_core::state_current::StateCurrent;
 use cosigner_core::types::{
@@ -87,6 +89,7 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
         asked,
         chain,
         dialect: Dialect::default(),
+        vote_encoding: VoteEncoding::default(),
         key: key.id(),
         fields,
         extension,

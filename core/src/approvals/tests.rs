@@ -1,5 +1,5 @@
 use super::*;
-use crate::privval::{BlockId, Version, Vote, VoteKind};
+use crate::privval::{BlockId, Version, Vote, VoteKind, sign_bytes};
 use crate::types::{Height, PublicKey, Round, Timestamp};
 
 const SESSION: SessionId = SessionId([1; 16]);
@@ -48,6 +48,7 @@ fn approving(members: u64) -> Approving {
         asked: (1..=members).map(|id| (member(id), incarnation(10 + id))).collect(),
         chain: chain(),
         dialect: Dialect::default(),
+        vote_encoding: VoteEncoding::default(),
         key: key(),
         fields: precommit(5),
         extension: Some(extension()),

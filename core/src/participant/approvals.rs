@@ -12,7 +12,7 @@ use super::preconditions::{self, LocalMember};
 use super::{ChainState, MOST_COMPUTING, Participant, Work};
 use crate::approvals::content_hash;
 use crate::key::ChainKey;
-use crate::privval::{Extension, sign_bytes};
+use crate::privval::Extension;
 use crate::protocol::{Approval, ApprovalRequest, Failure};
 use crate::state_current::StateCurrent;
 use crate::types::{MemberId, UnixMillis};
@@ -127,5 +127,5 @@ fn content_of(
     extension: Option<&Extension>,
 ) -> [u8; 32] {
     let key = &state.key;
-    content_hash(&key.id, &sign_bytes(&key.chain, &request.fields), extension)
+    content_hash(&key.id, &key.sign_bytes(&request.fields), extension)
 }

@@ -153,7 +153,8 @@ impl PendingResponse {
     }
 }
 
-/// SHA-256 of the sign bytes with the timestamp taken out, in hex: equal for equal content.
+/// SHA-256 of the standard sign bytes with the timestamp taken out, in hex. It is equal for equal
+/// content, whatever the vote encoding.
 fn content_digest(key: &ChainKey, fields: &Fields) -> String {
     use sha2::{Digest as _, Sha256};
     let content = fields.with_timestamp(Timestamp::GO_ZERO);

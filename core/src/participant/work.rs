@@ -6,7 +6,7 @@ use std::sync::Arc;
 use super::pending_response::{Caller, Payload, PendingResponse, ReadyResponse};
 use crate::frost::{FrostError, NonceCommitment, Nonces, RawCommitment, SigningPackage, sign};
 use crate::key::ChainKey;
-use crate::privval::{Extension, Fields, RawAllowed, sign_bytes};
+use crate::privval::{Extension, Fields, RawAllowed};
 use crate::protocol::{Failure, Part, SessionId, SetShare, SigningSet};
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, MemberId};
@@ -86,7 +86,7 @@ impl Work {
         known: impl Fn(&RawCommitment) -> Option<NonceCommitment>,
     ) -> Result<PendingResponse, FrostError> {
         let Self { state_current, caller, session, key, fields, extension, non_rp, spent } = self;
-        let vote = sign_bytes(&key.chain, &fields);
+        let vote = key.sign_bytes(&fields);
         let is_wanted = key.is_split_bls() || spent.iter().any(|it| it.set.part == Part::Extension);
         let extension = extension.filter(|_| is_wanted);
         let extension = extension.map(|it| it.sign_bytes(&key.chain, fields.hrs()));

@@ -8,6 +8,7 @@ use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
 
 use super::fields::{BlockId, Fields, Hash, Proposal, Vote, VoteKind};
 use super::proto::{self, CanonicalBlockId, CanonicalProposal, CanonicalVote};
+use super::vote_encoding::VoteEncoding;
 use super::wire::{
     block_id, delimited, put_bytes, put_int, put_message, put_sfixed64, put_varint, timestamp,
 };
@@ -43,9 +44,14 @@ pub enum CanonicalError {
     ChainId(#[from] ChainIdError),
 }
 
-/// The bytes that a signature over these fields covers, length prefix included.
+/// The bytes that a signature over these fields covers, length prefix included, in the standard
+/// encoding. For a chain that may use another one, call [`VoteEncoding::sign_bytes`].
 #[must_use]
 pub fn sign_bytes(chain: &ChainId, fields: &Fields) -> Vec<u8> {
+    encode(chain, fields, VoteEncoding::Standard)
+}
+
+pub(super) fn encode(chain: &ChainId, fields: &Fields, encoding: VoteEncoding) -> Vec<u8> {
     let mut body = Vec::with_capacity(192);
     match fields {
         Fields::Vote(vote) => {
@@ -57,7 +63,10 @@ pub fn sign_bytes(chain: &ChainId, fields: &Fields) -> Vec<u8> {
             put_sfixed64(&mut body, 2, vote.height.get());
             put_sfixed64(&mut body, 3, i64::from(vote.round.get()));
             put_block_id(&mut body, 4, fields);
-            put_message(&mut body, 5, &timestamp(vote.timestamp));
+            match encoding {
+                VoteEncoding::Standard => put_message(&mut body, 5, &timestamp(vote.timestamp)),
+                VoteEncoding::NoTimestamp => {}
+            }
             put_bytes(&mut body, 6, chain.as_str().as_bytes());
         }
         Fields::Proposal(proposal) => {
@@ -129,6 +138,14 @@ fn put_block_id(out: &mut Vec<u8>, number: u64, fields: &Fields) {
 /// # Errors
 /// [`CanonicalError`] says what is wrong with them.
 pub fn parse_sign_bytes(bytes: &[u8]) -> Result<(ChainId, Fields), CanonicalError> {
+    match decode(bytes)? {
+        (chain, fields, VoteEncoding::Standard) => Ok((chain, fields)),
+        (_, _, VoteEncoding::NoTimestamp) => Err(CanonicalError::Malformed),
+    }
+}
+
+/// Reads sign bytes in any encoding, and returns the encoding with them.
+pub(super) fn decode(bytes: &[u8]) -> Result<(ChainId, Fields, VoteEncoding), CanonicalError> {
     let mut body = bytes;
     let length = decode_varint(&mut body).map_err(|_| CanonicalError::Malformed)?;
     if length != body.len() as u64 {
@@ -136,29 +153,36 @@ pub fn parse_sign_bytes(bytes: &[u8]) -> Result<(ChainId, Fields), CanonicalErro
     }
     // Canonical sign bytes begin with their type. Whatever the decoder tolerates is refused below.
     let malformed = |_| CanonicalError::Malformed;
-    let (chain, fields) = match body {
-        [0x08, 32, ..] => proposal(CanonicalProposal::decode(body).map_err(malformed)?)?,
+    let (chain, fields, encoding) = match body {
+        [0x08, 32, ..] => {
+            let (chain, fields) = proposal(CanonicalProposal::decode(body).map_err(malformed)?)?;
+            (chain, fields, VoteEncoding::Standard)
+        }
         _ => vote(CanonicalVote::decode(body).map_err(malformed)?)?,
     };
-    if sign_bytes(&chain, &fields) != bytes {
+    if encode(&chain, &fields, encoding) != bytes {
         return Err(CanonicalError::NotCanonical);
     }
-    Ok((chain, fields))
+    Ok((chain, fields, encoding))
 }
 
-fn vote(vote: CanonicalVote) -> Result<(ChainId, Fields), CanonicalError> {
+fn vote(vote: CanonicalVote) -> Result<(ChainId, Fields, VoteEncoding), CanonicalError> {
+    let (timestamp, encoding) = match vote.timestamp {
+        Some(time) => (Timestamp::new(time.seconds, time.nanos)?, VoteEncoding::Standard),
+        None => (Timestamp::GO_ZERO, VoteEncoding::NoTimestamp),
+    };
     let fields = Fields::Vote(Vote {
         height: Height::new(vote.height)?,
         round: round(vote.round)?,
         block_id: vote.block_id.map(read_block_id).transpose()?,
-        timestamp: read_timestamp(vote.timestamp)?,
+        timestamp,
         kind: match vote.r#type {
             1 => VoteKind::Prevote,
             2 => VoteKind::Precommit,
             other => return Err(CanonicalError::Type(i64::from(other).cast_unsigned())),
         },
     });
-    Ok((chain_id(vote.chain_id)?, fields))
+    Ok((chain_id(vote.chain_id)?, fields, encoding))
 }
 
 fn proposal(proposal: CanonicalProposal) -> Result<(ChainId, Fields), CanonicalError> {

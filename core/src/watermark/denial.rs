@@ -41,7 +41,7 @@ pub enum Denial {
     ConflictingData {
         /// Height, round and step of both.
         hrs: Hrs,
-        /// The recorded sign bytes.
+        /// The recorded content, as sign bytes in the standard encoding.
         recorded: Vec<u8>,
     },
     /// Something was signed at exactly this height, round and step, but its content is unknown.

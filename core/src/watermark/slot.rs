@@ -21,7 +21,7 @@
 //! | 120..128 | `at`, milliseconds since the Unix epoch |
 //! | 128..136 | credit, heights; if another signer may have signed since, one of its two highest bits is set, and the rest is the ceiling that was set |
 //! | 136..138 | length of the sign bytes |
-//! | 138..472 | canonical sign bytes |
+//! | 138..472 | canonical sign bytes, in the standard encoding on every chain |
 //! | 472..480 | ceiling, a height; 0 for none; 1 if another signer may have signed since: releases that do not know of it keep to that |
 //! | 480..512 | SHA-256 of bytes 0..480, in every version |
 

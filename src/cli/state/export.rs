@@ -13,7 +13,7 @@ use crate::keystore::StoredKeys;
 use crate::node::{
     MemberDisk, check_lone_disk, has_started_alone, keep_proof, member_disk, note_older_member,
 };
-use crate::privval::sign_bytes;
+use crate::privval::VoteEncoding;
 use crate::raft::{Settled, settled_in};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
 use crate::watermark::{
@@ -243,8 +243,11 @@ fn exported<'s>(
     if let Some((hrs, settled)) = newest.filter(|(hrs, _)| Some(*hrs) > record.hrs()) {
         return (Some(hrs), Some(settled));
     }
-    let own = record.mark().and_then(Mark::fields).map(|fields| sign_bytes(chain, fields));
-    let covers = |settled: &&Settled| own.as_deref() == Some(&settled.sign_bytes);
+    let covers = |settled: &&Settled| {
+        let Some(fields) = record.mark().and_then(Mark::fields) else { return false };
+        let mut encodings = VoteEncoding::ALL.iter();
+        encodings.any(|encoding| encoding.sign_bytes(chain, fields) == settled.sign_bytes)
+    };
     (record.hrs(), verified.map(|(_, settled)| settled).find(covers))
 }
 
@@ -377,7 +380,7 @@ mod tests {
     }
 
     fn settled(fields: &Fields) -> Settled {
-        let sign_bytes = sign_bytes(&chain(), fields);
+        let sign_bytes = crate::privval::sign_bytes(&chain(), fields);
         let signature = Signature::new(Algorithm::Ed25519, signer().sign(&sign_bytes).to_bytes());
         Settled { chain: chain(), key: key().id(), sign_bytes, signature }
     }

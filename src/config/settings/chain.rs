@@ -13,7 +13,7 @@ use crate::config::key_source::{KeyFields, KeySource, Spelling};
 use crate::config::read::{Chain, Number, Parsed, PublicKeyText, public_key};
 use crate::config::text::{Lines, quoted};
 use crate::config::{ConfigError, GiveUp, ValueError};
-use crate::privval::{Dialect, RawBytes, Version};
+use crate::privval::{Dialect, RawBytes, Version, VoteEncoding};
 use crate::types::{ChainId, HostPort, PublicKey};
 use crate::watermark::JumpLimit;
 
@@ -27,6 +27,7 @@ pub struct ChainSettings {
     /// How long requests may fail before the validator is told.
     pub give_up_after: GiveUp,
     pub dialect: Dialect,
+    pub vote_encoding: VoteEncoding,
     /// How far a height may be ahead of the last.
     pub height_jump: JumpLimit,
     /// What its addresses begin with, before `valcons`.
@@ -44,6 +45,7 @@ impl ChainSettings {
             ("privval_version", quoted(self.dialect.version)),
             ("non_rp_extensions", self.dialect.non_rp_extensions.to_string()),
             ("raw_bytes", quoted(self.dialect.raw_bytes)),
+            ("vote_encoding", quoted(self.vote_encoding)),
             ("bech32_prefix", quoted(self.bech32_prefix.as_str())),
             ("height_jump", format!("{{ most = {most}, per_second = {per_second} }}")),
         ];
@@ -75,6 +77,7 @@ pub(super) struct RawChain {
     privval_version: Option<Parsed<Version>>,
     non_rp_extensions: Option<Spanned<bool>>,
     raw_bytes: Option<Parsed<RawBytes>>,
+    vote_encoding: Option<Parsed<VoteEncoding>>,
     height_jump: Option<RawJump>,
     bech32_prefix: Option<Parsed<Bech32Prefix>>,
     rpc: Option<Parsed<Rpc>>,
@@ -191,6 +194,7 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
         public_key,
         give_up_after,
         dialect,
+        vote_encoding: raw.vote_encoding.map(|encoding| encoding.0).unwrap_or_default(),
         height_jump,
         bech32_prefix,
         rpc,

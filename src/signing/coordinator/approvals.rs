@@ -64,6 +64,7 @@ impl Coordinator {
             asked: asked.clone(),
             chain: chain.clone(),
             dialect: key.dialect,
+            vote_encoding: key.vote_encoding,
             key: key.id,
             fields: fields.clone(),
             extension,

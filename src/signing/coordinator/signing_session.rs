@@ -306,7 +306,7 @@ impl SigningSession {
         let round = self.sets.round(id).filter(|round| self.wants(round.part));
         let Some(round) = round else { return BTreeSet::new() };
         let (part, signers) = (round.part, round.commitments.keys().copied().collect());
-        let message = || message_of(part, &self.key.chain, &self.fields, self.extension.as_ref());
+        let message = || message_of(part, &self.key, &self.fields, self.extension.as_ref());
         let (key, fields, sets) = (&self.key, &self.fields, &mut self.sets);
         let signature = |sets: &mut OpenSets| {
             sets.aggregate(id, key, message, |it, shares| key.aggregate(it, shares))

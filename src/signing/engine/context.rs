@@ -150,8 +150,8 @@ impl Context {
         let Some((own, key)) = own.zip(self.keys.get(chain)) else { return };
         let is_ahead = |hrs| Some(hrs) > own.hrs() && Some(hrs) >= from;
         let ahead = (self.replica)(chain, &key.id, from).filter(|it| it.hrs().is_ok_and(is_ahead));
-        if let Some(verified) = ahead.and_then(|it| verified::replicated(key, &it)) {
-            self.raise(chain.clone(), Mark::signed(verified.fields().clone()));
+        if let Some(mark) = ahead.and_then(|entry| verified::replicated_mark(key, &entry)) {
+            self.raise(chain.clone(), mark);
         }
     }
 

@@ -15,7 +15,8 @@ use crate::backend::{Approved, KeyFault, Signatures};
 use crate::frost::HedgeSecret;
 use crate::frost::deal::deal;
 use crate::privval::{
-    BlockId, Dialect, Extension, Fields, Proposal, RawAllowed, RawMessage, Version, Vote, VoteKind,
+    BlockId, Dialect, Extension, Fields, Proposal, RawAllowed, RawMessage, Version, Vote,
+    VoteEncoding, VoteKind,
 };
 use crate::protocol::{Answer, AnswerBody, Failure, LinkId, Message, SignedIncarnation};
 use crate::raft::Settled;
@@ -294,12 +295,40 @@ impl Cluster {
         cluster
     }
 
+    /// A connected cluster of three, led by member 1, in which each member has its own vote
+    /// encoding. The key is split 2-of-3 for `Some(algorithm)`, and whole otherwise.
+    pub(super) fn with_vote_encodings(
+        split: Option<Algorithm>,
+        encodings: [VoteEncoding; 3],
+    ) -> Self {
+        let configure = |me: MemberId, key: ChainKey| {
+            key.with_vote_encoding(encodings[usize::from(me.get()) - 1])
+        };
+        let Some(algorithm) = split else { return Self::around_with(3, None, configure) };
+        let give_up_after = Some(Duration::from_secs(3));
+        let mut cluster = Self::split_with(algorithm, (2, 3), give_up_after, &[], configure);
+        cluster.connect_all();
+        cluster.lead(Some(id(1)));
+        cluster
+    }
+
     fn split(
+        algorithm: Algorithm,
+        threshold: (u16, u16),
+        give_up_after: Option<Duration>,
+        ceilings: &[(MemberId, i64)],
+        dialect: impl Fn(MemberId) -> Dialect,
+    ) -> Self {
+        let configure = |me, key: ChainKey| key.with_dialect(dialect(me));
+        Self::split_with(algorithm, threshold, give_up_after, ceilings, configure)
+    }
+
+    fn split_with(
         algorithm: Algorithm,
         (t, n): (u16, u16),
         give_up_after: Option<Duration>,
         ceilings: &[(MemberId, i64)],
-        dialect: impl Fn(MemberId) -> Dialect,
+        configure: impl Fn(MemberId, ChainKey) -> ChainKey,
     ) -> Self {
         let (threshold, members) =
             (Threshold::new(t, n).unwrap(), (1..=n.into()).map(id).collect());
@@ -324,7 +353,7 @@ impl Cluster {
         Self::of(&members, give_up_after, ceilings, |me| {
             let share = shares.remove(&me).unwrap();
             let key = ChainKey::new(me, &listed, SetupHash([1; 32]), share).unwrap();
-            key.with_dialect(dialect(me))
+            configure(me, key)
         })
     }
 
@@ -349,6 +378,14 @@ impl Cluster {
     }
 
     fn around(n: u16, dialect: impl Fn(MemberId) -> Dialect, message_limit: Option<usize>) -> Self {
+        Self::around_with(n, message_limit, |me, key| key.with_dialect(dialect(me)))
+    }
+
+    fn around_with(
+        n: u16,
+        message_limit: Option<usize>,
+        configure: impl Fn(MemberId, ChainKey) -> ChainKey,
+    ) -> Self {
         let members: BTreeSet<MemberId> = (1..=u64::from(n)).map(id).collect();
         let mut cluster = Self::of(&members, Some(Duration::from_secs(3)), &[], |me| {
             let info = WholeKeyInfo {
@@ -359,7 +396,7 @@ impl Cluster {
                 members: members.clone(),
                 message_limit,
             };
-            ChainKey::whole(info).unwrap().with_dialect(dialect(me))
+            configure(me, ChainKey::whole(info).unwrap())
         });
         cluster.connect_all();
         cluster.lead(Some(id(1)));

@@ -40,7 +40,7 @@ fn precommit_hex() -> String {
 }
 
 fn precommit() -> Fields {
-    parse_sign_bytes(&hex::decode(precommit_hex()).unwrap()).unwrap().1
+    crate::privval::parse_sign_bytes(&hex::decode(precommit_hex()).unwrap()).unwrap().1
 }
 
 fn state(height: &str, round: i32, step: i32, rest: &str) -> String {

@@ -33,9 +33,9 @@ pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
     ChainStatus, ChangeStatus, Counts, Finding, GET_KEY, KeyFaultStatus, LastDenied, LastFailed,
-    LastSignState, LastSigned, Level, MemberStatus, MissingStatus, RawCounts, RecoveryStatus,
-    RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus, Status,
-    ValidatorStatus, WatermarkStatus,
+    LastSignState, LastSigned, Level, MemberStatus, MissingStatus, RawCounts, RawRefusal,
+    RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus,
+    Status, ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

@@ -294,6 +294,7 @@ impl StatusSource {
             misfit,
             counts,
             raw: engine.request_stats.raw_of(chain),
+            raw_refusal: engine.request_stats.raw_refusal(chain),
             nonces_ready: (!facts.is_whole && facts.public_key.algorithm() == Algorithm::Ed25519)
                 .then_some(nonces_ready),
         }

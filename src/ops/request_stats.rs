@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant, SystemTime};
 
 use super::durations::Durations;
-use super::status::{Counts, LastDenied, LastFailed, LastSigned, RawCounts};
+use super::status::{Counts, LastDenied, LastFailed, LastSigned, RawCounts, RawRefusal};
 use crate::history::explain::TOO_LATE_MS;
 use crate::signing::{Cause, Conclusion, RawReply, RawVerdict, RequestTrace, Verdict};
 use crate::types::{ChainId, Hrs, MemberId, Step, UnixMillis};
@@ -47,6 +47,7 @@ pub(super) struct ChainStats {
     /// The height of the last request that failed, and when the first one for it came.
     failing: Option<(i64, Instant)>,
     raw: RawCounts,
+    raw_refusal: Option<RawRefusal>,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -148,12 +149,25 @@ impl RequestStats {
     }
 
     pub fn count_raw(&mut self, reply: &RawReply) {
-        let raw = &mut self.chains.entry(reply.trace.chain.clone()).or_default().raw;
-        increment(match &reply.verdict {
-            RawVerdict::Signed(_) => &mut raw.signed,
-            RawVerdict::Refused(_) => &mut raw.refused,
-            RawVerdict::NotNow(_) => &mut raw.failed,
-        });
+        let chain = self.chains.entry(reply.trace.chain.clone()).or_default();
+        match &reply.verdict {
+            RawVerdict::Signed(_) => {
+                increment(&mut chain.raw.signed);
+                chain.raw_refusal = None;
+            }
+            RawVerdict::Refused(reason) => {
+                increment(&mut chain.raw.refused);
+                let form = reply.trace.form.name().to_owned();
+                chain.raw_refusal = Some(RawRefusal { form, text: reason.clone() });
+            }
+            RawVerdict::NotNow(_) => increment(&mut chain.raw.failed),
+        }
+    }
+
+    /// The last refusal of raw bytes, unless raw bytes were signed since. It does not expire,
+    /// because a small validator may propose only once in hours.
+    pub fn raw_refusal(&self, chain: &ChainId) -> Option<RawRefusal> {
+        self.chains.get(chain)?.raw_refusal.clone()
     }
 
     pub fn raw_of(&self, chain: &ChainId) -> RawCounts {

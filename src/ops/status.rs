@@ -198,6 +198,9 @@ pub struct ChainStatus {
     /// votes.
     #[serde(default)]
     pub raw: RawCounts,
+    /// The last refusal of raw bytes; absent if raw bytes were signed since.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raw_refusal: Option<RawRefusal>,
     /// Available nonce commitments of the member with the fewest; absent for a whole key.
     pub nonces_ready: Option<usize>,
     /// Why this node cannot use the chain's whole key now, if so.
@@ -309,6 +312,13 @@ pub struct RawCounts {
     pub refused: u64,
     /// Not signed because a quorum, a key or time was missing.
     pub failed: u64,
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct RawRefusal {
+    /// The value of `raw_bytes` that permits this kind of request.
+    pub form: String,
+    pub text: String,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -3,7 +3,7 @@
 use super::{Finding, NotReady};
 use crate::history::Vote;
 use crate::ops::status::ready::HANDED_OVER;
-use crate::ops::status::{ChainStatus, Status, ValidatorStatus};
+use crate::ops::status::{ChainStatus, RawRefusal, Status, ValidatorStatus};
 use crate::ops::view::View;
 use crate::types::Round;
 
@@ -15,16 +15,19 @@ const SHORTEST_QUIET_MS: u64 = 10_000;
 const PACE_VOTES: usize = 20;
 /// A request that is in no strip of votes counts for so long, in seconds.
 const DENIED_FOR: u64 = 120;
+/// When this many of the newest compared blocks all lack the vote, the validator is not voting.
+const ABSENT_IN_A_ROW: usize = 3;
 
 pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Finding> {
     let id = chain.id.as_str();
     let votes = view.votes.get(id).map_or(&[][..], Vec::as_slice);
     let mut findings = validators(view, own, id);
     findings.extend(not_in_set(id, votes).or_else(|| stopped(view, id, votes)));
-    findings.extend(missed(id, votes, own.chains.len() > 1));
+    findings.extend(missed(chain, votes, own.chains.len() > 1));
     findings.extend(height_jump(view, id));
     findings.extend(watermark_ahead(view, chain));
     findings.extend(rpc_silent(view, id));
+    findings.extend(view.of_chain(id).filter_map(|(member, status)| raw_refused(member, status)));
     findings.extend(view.of_chain(id).filter_map(|(member, other)| ceiling(chain, member, other)));
     findings.extend(view.of_chain(id).filter_map(|(member, other)| settings(chain, member, other)));
     findings.into_iter().map(|finding| finding.of_chain(id)).collect()
@@ -117,7 +120,8 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
     has_stopped.then(|| Finding::warning("votes_stopped", text, remedy).problem_if(true))
 }
 
-fn missed(chain: &str, votes: &[Vote], has_others: bool) -> Option<Finding> {
+fn missed(status: &ChainStatus, votes: &[Vote], has_others: bool) -> Option<Finding> {
+    let chain = &status.id;
     let missed: Vec<i64> =
         votes.iter().filter(|vote| vote.missed).map(|vote| vote.height).collect();
     let last = missed.last()?;
@@ -126,10 +130,35 @@ fn missed(chain: &str, votes: &[Vote], has_others: bool) -> Option<Finding> {
     let remedy = format!("the last one is {last}: run `cosigner explain {last}{which}`");
     // The newest votes may be signed, and their blocks still to come.
     let newest = votes.iter().rev().take(3).find(|vote| vote.missed || vote.verdict != "forgotten");
-    Some(
-        Finding::warning("votes_missed", text, remedy)
-            .problem_if(newest.is_some_and(|it| it.missed)),
-    )
+    let is_ongoing =
+        newest.is_some_and(|vote| vote.missed) || is_absent_from_newest_blocks(status, votes);
+    Some(Finding::warning("votes_missed", text, remedy).problem_if(is_ongoing))
+}
+
+/// Whether the newest blocks that were compared all lack the vote, though it may have been signed.
+fn is_absent_from_newest_blocks(status: &ChainStatus, votes: &[Vote]) -> bool {
+    let compared = votes.iter().rev().filter(|vote| Some(vote.height) <= status.compared_height);
+    compared.take_while(|vote| vote.missed).count() >= ABSENT_IN_A_ROW
+}
+
+fn raw_refused(member: u16, status: &ChainStatus) -> Option<Finding> {
+    let RawRefusal { form, text } = status.raw_refusal.as_ref()?;
+    let text = format!(
+        "chain {}: member {member} refused a request for raw bytes, so proposals may be lost ({text})",
+        status.id
+    );
+    let remedy = if status.settings.get("raw_bytes") == Some(&format!("\"{form}\"")) {
+        format!(
+            "check that every cosigner has raw_bytes = \"{form}\"; docs/raw-bytes.md lists what is \
+             refused even then"
+        )
+    } else {
+        format!(
+            "if the chain needs such signatures, set raw_bytes = \"{form}\" in its [[chain]] on \
+             every cosigner, and run `cosigner reload`"
+        )
+    };
+    Some(Finding::warning("raw_bytes_refused", text, remedy).of_member(member))
 }
 
 /// Such a height is in no strip of votes, and nothing is signed.

@@ -302,6 +302,32 @@ fn votes_that_are_missed_denied_or_not_asked_for_are_found() {
 }
 
 #[test]
+fn votes_that_are_signed_but_absent_from_the_newest_blocks_are_a_problem() {
+    let compared = |all: &mut Vec<Status>| all[0].chains[0].compared_height = Some(3);
+    let votes = |first| {
+        let verdicts = [first, "absent", "absent", "signed", "signed"];
+        (1..).zip(verdicts).map(|(height, verdict)| vote(height, verdict)).collect()
+    };
+    finds(compared, votes("signed"), &[&["Warning votes_missed"]]);
+    finds(compared, votes("absent"), &[&["Problem votes_missed"]]);
+}
+
+#[test]
+fn refused_raw_bytes_name_the_setting() {
+    let refused = |configured: &'static str| {
+        move |all: &mut Vec<Status>| {
+            for status in all.iter_mut() {
+                status.chains[0].settings.insert("raw_bytes".into(), configured.into());
+            }
+            all[1].chains[0].raw_refusal = from(json!({ "form": "celestia", "text": "reason" }));
+        }
+    };
+    let finding = "Warning raw_bytes_refused: chain c: member 2";
+    one(refused("\"off\""), &[finding, "reason", "set raw_bytes = \"celestia\""]);
+    one(refused("\"celestia\""), &[finding, "check that every cosigner has raw_bytes"]);
+}
+
+#[test]
 fn an_rpc_is_silent_when_it_has_told_none_of_the_members_that_have_it() {
     let rpc = |silent: Option<&str>| {
         Some(RpcStatus { url: "http://n:1".into(), turn: 0, silent: silent.map(str::to_owned) })

@@ -56,6 +56,7 @@ fn status(chain: &str, validator: &str) -> Status {
             last_denied: None,
             counts: Counts::default(),
             raw: RawCounts::default(),
+            raw_refusal: None,
             nonces_ready: None,
             key_fault: None,
         }],

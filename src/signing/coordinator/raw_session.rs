@@ -15,7 +15,7 @@ use std::time::Instant;
 use super::first_shares::FirstShares;
 use super::open_sets::OpenSets;
 use crate::frost::FrostError;
-use crate::privval::{RawAllowed, RawMessage};
+use crate::privval::{RawAllowed, RawBytes, RawMessage};
 use crate::protocol::{RawShareRequest, SessionId, SetShare, SigningSet};
 use crate::types::{ChainId, LineLimit, MemberId, Signature};
 use cosigner_core::key::ChainKey;
@@ -44,6 +44,8 @@ pub struct RawReply {
 #[derive(Clone, Debug)]
 pub struct RawRequestTrace {
     pub chain: ChainId,
+    /// The value of `raw_bytes` that permits this kind of request.
+    pub form: RawBytes,
     /// Length of the signed bytes. 0 if they were not built.
     pub length: usize,
     /// SHA-256 of the signed bytes.
@@ -107,6 +109,10 @@ impl RawRequestTrace {
         let bytes = allowed.map(RawAllowed::as_bytes);
         Self {
             chain: request.chain.clone(),
+            form: match request.message {
+                RawMessage::Plain(_) => RawBytes::SignBytes,
+                RawMessage::Celestia { .. } => RawBytes::Celestia,
+            },
             length: bytes.map_or(0, <[u8]>::len),
             digest: bytes.map(|bytes| Sha256::digest(bytes).into()),
             received: request.received,

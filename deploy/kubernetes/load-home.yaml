@@ -1,4 +1,4 @@
-# Gives access to the volume of cosigner-1, to put its home there: docs/install.md. Delete it afterwards.
+# Gives access to the volume of cosigner-1, to put its home or a single file there: docs/install.md. Delete it afterwards.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -17,6 +17,8 @@ spec:
     runAsUser: 65532
     runAsGroup: 65532
     fsGroup: 65532
+    # Leaves the permissions of a home that is already on the volume as they are.
+    fsGroupChangePolicy: OnRootMismatch
     seccompProfile: { type: RuntimeDefault }
   containers:
     - name: load

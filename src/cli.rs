@@ -24,6 +24,7 @@ mod leader;
 mod localnet;
 mod man;
 mod member;
+mod network;
 mod overrides;
 mod peer_id;
 mod provision;

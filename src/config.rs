@@ -11,6 +11,7 @@ mod error;
 mod key_source;
 mod keys_secret;
 mod log;
+mod networks;
 mod new_home;
 mod read;
 mod settings;
@@ -25,8 +26,12 @@ pub(crate) use error::share_alone;
 pub use key_source::{BadField, KeyFields, KeySource, Spelling, with_paths};
 pub use keys_secret::KeysSecret;
 pub use log::{LogFormat, LogLevel};
+pub use networks::{
+    NETWORKS, Network, NetworkWarning, RequiredSetting, Setting, default_prefix, network_warnings,
+    required_settings,
+};
 pub use new_home::{
-    BERACHAIN_RAW_BYTES, NewChain, NewHome, NewNode, is_berachain, validator_table, with_tables,
+    NewChain, NewHome, NewNode, validator_table, with_required_settings, with_tables,
 };
 pub use read::PublicKeyText;
 pub use settings::{

@@ -3,6 +3,7 @@
 use std::fs;
 
 use cosigner::config::parse_cluster;
+use cosigner::privval::VoteEncoding;
 use cosigner::privval::proto::{SignBytesRequest, message::Sum};
 use cosigner::types::{Algorithm, ChainId, Signature, Verifier};
 use serde_json::Value;
@@ -58,6 +59,7 @@ fn a_key_is_split_renewed_moved_to_other_members_and_put_together_again() {
 fn members_make_a_bls_key_for_berachain_beside_an_ed25519_one() {
     let (cluster, mut first) = started(Shape::new(2, 3));
     let mut asker = Asker::listen_for(BERACHAIN);
+    asker.use_vote_encoding(VoteEncoding::NoTimestamp);
     while_voting(&mut first, || {
         let keygen =
             ["keygen", "--chain-id", BERACHAIN, "--threshold", "2", "--algorithm", "bls12_381"];
@@ -98,6 +100,7 @@ fn a_key_of_berachain_enters_members_that_run_with_its_raw_bytes() {
     let (cluster, _first) = started(Shape::new(2, 3));
     let path = |name: &str| cluster.directory().join(name).display().to_string();
     let mut asker = Asker::listen_for(BERACHAIN);
+    asker.use_vote_encoding(VoteEncoding::NoTimestamp);
     asker.verify_with(key::write_throwaway_of(Algorithm::Bls12381, path("bera.json").as_ref()));
     crate::support::secret::write(cluster.directory().join("passphrase"), "eight or more letters");
     let (list, passphrase) =

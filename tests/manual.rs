@@ -338,14 +338,14 @@ fn disks_that_are_trusted_lost_or_restored_sign_again() {
 
 #[test]
 fn keys_of_berachain_and_gno_land_are_split() {
-    let (mut machines, mut page) = (Machines::new(), Page::open("docs/berachain.md"));
+    let (mut machines, mut page) = (Machines::new(), Page::open("docs/networks.md"));
     key::write_throwaway_of(
         cosigner::types::Algorithm::Bls12381,
         &machines.path("desk", "root/priv_validator_key.json"),
     );
     assert!(machines.run("desk", &page.take("cosigner split-key")).contains("raw_bytes"));
 
-    let (mut machines, mut page) = (Machines::new(), Page::open("docs/gno.md"));
+    let mut machines = Machines::new();
     crate::support::secret::write(
         machines.path("desk", "root/priv_validator_key.json"),
         include_str!("gno/key.json"),

@@ -46,6 +46,7 @@ mod members;
 mod metrics;
 mod migration;
 mod monitoring;
+mod networks;
 mod node_matrix;
 mod noise;
 mod noise_node;

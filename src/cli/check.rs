@@ -7,15 +7,15 @@ use std::net::{SocketAddr, TcpListener};
 
 use super::failure::{Exit, Failure};
 use super::overrides::OverrideArgs;
-use super::variables;
+use super::{network, variables};
 use crate::backend::KeyFault;
-use crate::config::{BERACHAIN_RAW_BYTES, KeySource, Settings, is_berachain};
+use crate::config::{KeySource, Settings};
 use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
     check_beside, load,
 };
 use crate::node::{NodeError, check_disk_of};
-use crate::privval::{RawBytes, Version};
+use crate::privval::Version;
 use crate::service::{Identity, KeyFacts};
 use crate::types::ChainId;
 use crate::watermark::{Record, peek};
@@ -82,17 +82,8 @@ fn warn_of_doubts(settings: &Settings) {
         Some(format!("the validator address {} {}", validator.address, validator.address.doubt()?))
     });
     let expiry = service_expiry(settings).map(|what| format!("{what}: {REPLACE_CERTIFICATE}"));
-    let without_raw_bytes = settings
-        .chains
-        .iter()
-        .filter(|it| is_berachain(&it.id) && it.dialect.raw_bytes != RawBytes::SignBytes);
-    let raw_bytes = without_raw_bytes.map(|it| {
-        format!(
-            "chain {}: {BERACHAIN_RAW_BYTES}: set raw_bytes = \"sign_bytes\" in its [[chain]]",
-            it.id
-        )
-    });
-    super::warn(&doubts.chain(expiry).chain(raw_bytes).collect::<Vec<_>>());
+    let networks = network::setting_warnings(&settings.chains);
+    super::warn(&doubts.chain(expiry).chain(networks).collect::<Vec<_>>());
 }
 
 pub(super) const REPLACE_CERTIFICATE: &str =

@@ -10,7 +10,7 @@ use super::check::{REPLACE_CERTIFICATE, service_expiry};
 use super::failure::{Exit, Failure};
 use super::running::{Running, RunningArgs};
 use super::state::now;
-use crate::config::{HostPort, Overrides};
+use crate::config::{HostPort, NetworkWarning, Overrides, network_warnings};
 use crate::doctor::{
     Finding, Level, compare_with_chain, lock_holder, look_at_disk, look_at_machine, look_at_status,
     reach_members,
@@ -24,6 +24,7 @@ use crate::ops::{Status, VERSION};
 
 const HOME: &str = "home";
 const KEY: &str = "key";
+const NETWORK: &str = "network";
 const PORTS: &str = "ports";
 const STATUS: &str = "status";
 
@@ -93,6 +94,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         report
             .findings
             .extend(expiry.map(|what| Finding::warning(HOME, what, REPLACE_CERTIFICATE)));
+        for NetworkWarning { text, remedy } in settings.chains.iter().flat_map(network_warnings) {
+            report.findings.push(Finding::warning(NETWORK, text, remedy));
+        }
         let (chains, watermarks) = (&settings.chains, home.watermarks());
         let of_chains = chains.iter().filter_map(|chain| chain.rpc.as_ref());
         let rpcs = args.rpc.iter().chain(of_chains.filter(|_| args.rpc.is_empty()));

@@ -120,7 +120,7 @@ pub(super) fn run(
         return super::print(&members_only(args)?);
     };
     let request = KeyRequest { chain, key, public_key: args.public_key.as_ref() };
-    chain.check_validators()?;
+    chain.check()?;
     let report = if !args.join.is_empty() {
         join(args, request)?
     } else if args.cosigners.is_empty() {

@@ -2,11 +2,11 @@
 
 use std::fmt::Write as _;
 
-use super::Failure;
 use super::address::{chain_id, describe};
 use super::member::number_of;
 use super::reshare::{SIGNS_ON, follow, key, show};
-use crate::config::Bech32Prefix;
+use super::{Failure, network};
+use crate::config::default_prefix;
 use crate::home::Home;
 use crate::node::ControlRequest;
 use crate::types::{Algorithm, ChainId};
@@ -45,13 +45,17 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             args.algorithm
         )));
     }
+    network::check_supported(&chain)?;
+    network::warn_of_algorithm(&chain, args.algorithm);
+
     let is_bls = args.algorithm == Algorithm::Bls12381;
     let made = follow(home, &ControlRequest::NewKey { chain, threshold, is_bls }, SIGNS_ON)?;
     let mut text = String::new();
     for made in made {
         let key = key(&made)?;
         text.push_str(&show(&made));
-        text.push_str(&describe(&key, &Bech32Prefix::default()));
+        text.push_str(&describe(&key, &default_prefix(&args.chain_id)));
+        text.push_str(&network::required_setting_lines(&args.chain_id));
         // Writing to a String does not fail.
         let _ = write!(
             text,

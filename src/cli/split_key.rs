@@ -17,6 +17,7 @@ use zeroize::Zeroizing;
 
 use super::Failure;
 use super::address::host_port;
+use super::network::keep_key_file_step;
 use super::provision::{ChainArgs, NewCluster, NewKey, check_out, cosigners};
 use super::share::PassphraseArgs;
 use crate::access::exposed;
@@ -91,7 +92,7 @@ pub(super) struct Args {
 }
 
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
-    args.chain.check_validators()?;
+    args.chain.check()?;
     let report = match &args.members {
         Some(list) => members::run(args, list)?,
         None if args.join.is_empty() => new_homes(args)?,
@@ -175,8 +176,10 @@ fn join(args: &Args) -> Result<String, Failure> {
             "{}Set priv_validator_laddr in the validator's config.toml, and start it.",
             begin_step(&key)
         ),
-        "Keep one copy of the key file offline, and remove it from the validator and from here."
-            .to_owned(),
+        keep_key_file_step(&args.chain.chain_id).unwrap_or_else(|| {
+            "Keep one copy of the key file offline, and remove it from the validator and from here."
+                .to_owned()
+        }),
     ]);
     Ok(format!(
         "{}threshold   {}\n{home_lines}{steps}\

@@ -66,7 +66,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
     let settings = origin.settings().or_else(|why| left_out(home, why))?;
-    let warnings = variables::unread(&settings);
+    let mut warnings = variables::unread(&settings);
+    warnings.extend(super::network::setting_warnings(&settings.chains));
     let log = &settings.log;
     let style = match log.format {
         LogFormat::Text => LogStyle::Text,

@@ -351,6 +351,9 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
         _ => 0,
     };
     WatermarkFile::create_after(&home.watermarks(), chain, &key.id(), &record, after)?;
+    // This is how a standalone signer gets a chain that was added to its settings by hand.
+    super::network::warn_of_limits(chain);
+    super::warn(&super::network::setting_warnings(&taken.settings.chains));
     let at = match args.height {
         Some(height) => format!("nothing at or below height {height} will be signed"),
         None => "never signed: the first signature may be at any height".to_owned(),

@@ -6,8 +6,9 @@ use zeroize::Zeroizing;
 
 use super::Bech32Prefix;
 use super::key_source::{KeySource, ShowPin, render};
+use super::networks::{RequiredSetting, default_prefix, required_settings};
 use super::text::{joined, quoted};
-use crate::types::{Algorithm, ChainId, MemberId, PublicKey};
+use crate::types::{ChainId, MemberId, PublicKey};
 use crate::validator::Address as ValidatorAddress;
 
 const HEAD: &str = "\
@@ -61,6 +62,7 @@ const CHAIN_DEFAULTS: &str = "\
 # privval_version = \"v1\"                 # \"v2\" where its validators run CometBFT v2
 # non_rp_extensions = false              # with v2 alone: sign vote extensions that have no replay protection
 # raw_bytes = \"off\"                      # \"sign_bytes\" or \"celestia\" if the chain signs other things with this key
+# vote_encoding = \"standard\"           # \"no_timestamp\" for Berachain's fork of CometBFT
 # height_jump = { most = 10000, per_second = 20 }   # how far a height may be ahead: saved up at most, earned in each second
 ";
 
@@ -78,22 +80,12 @@ pub struct NewHome {
 #[derive(Clone, Debug)]
 pub struct NewChain {
     pub chain: ChainId,
-    /// What the chain's addresses begin with.
-    pub prefix: Bech32Prefix,
+    /// The bech32 prefix that the operator has given; `None` for that of the chain's network.
+    pub prefix: Option<Bech32Prefix>,
     /// Where its key is; paths are written as they stand here.
     pub key: KeySource,
     pub public_key: Option<PublicKey>,
     pub validators: Vec<ValidatorAddress>,
-    pub algorithm: Algorithm,
-}
-
-/// Why Berachain's validators need `raw_bytes = "sign_bytes"`.
-pub const BERACHAIN_RAW_BYTES: &str =
-    "each proposal of Berachain needs two signatures over 32 raw bytes";
-
-/// Whether this is one of Berachain's networks, whose validators have BLS12-381 keys.
-pub fn is_berachain(chain: &ChainId) -> bool {
-    ["mainnet-beacon-80094", "testnet-beacon-80069"].contains(&chain.as_str())
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +103,29 @@ pub fn validator_table(chain: &ChainId, address: &impl std::fmt::Display) -> Str
 pub fn with_tables(settings: &str, tables: &str) -> Zeroizing<String> {
     let end = if settings.is_empty() || settings.ends_with('\n') { "\n" } else { "\n\n" };
     joined(&[settings, end, tables])
+}
+
+/// Adds the settings that a chain's network requires to tables that do not set them. A share file
+/// lacks them if an earlier release wrote it.
+pub fn with_required_settings(tables: &str, chain: &ChainId) -> String {
+    let parsed: toml::Table = tables.parse().unwrap_or_default();
+    let own = parsed.get("chain").and_then(|chains| chains.get(0));
+    let missing = required_settings(chain)
+        .iter()
+        .filter(|required| own.is_none_or(|table| table.get(required.setting.name()).is_none()));
+    let lines: String = missing.map(required_line).collect();
+
+    let head = chain_head(chain);
+    tables.replacen(&head, &format!("{head}{lines}"), 1)
+}
+
+/// The first lines of a `[[chain]]` as this program writes it.
+pub(super) fn chain_head(chain: &ChainId) -> String {
+    format!("\n[[chain]]\nid = {}\n", quoted(chain))
+}
+
+fn required_line(required: &RequiredSetting) -> String {
+    format!("{:<40} # {}\n", required.setting.to_string(), required.reason)
 }
 
 impl NewHome {
@@ -136,8 +151,8 @@ impl NewHome {
 }
 
 impl NewChain {
-    pub fn signs_raw_bytes(&self) -> bool {
-        self.algorithm == Algorithm::Bls12381 && is_berachain(&self.chain)
+    pub fn bech32_prefix(&self) -> Bech32Prefix {
+        self.prefix.clone().unwrap_or_else(|| default_prefix(&self.chain))
     }
 
     pub fn render(&self) -> Zeroizing<String> {
@@ -152,18 +167,19 @@ impl NewChain {
             let pinned = pinned.base64();
             rest += &format!("public_key = \"{pinned}\"   # no other key is ever used\n");
         }
+        let required = required_settings(&self.chain);
         for line in CHAIN_DEFAULTS.split_inclusive('\n') {
-            match self.signs_raw_bytes() && line.starts_with("# raw_bytes") {
-                true => {
-                    rest += &format!(
-                        "raw_bytes = \"sign_bytes\"                 # {BERACHAIN_RAW_BYTES}\n"
-                    )
-                }
-                false => rest += line,
+            let replaces_line = |required: &&RequiredSetting| {
+                line.starts_with(&format!("# {} =", required.setting.name()))
+            };
+            match required.iter().find(replaces_line) {
+                Some(required) => rest += &required_line(required),
+                None => rest += line,
             }
         }
-        let comment = if self.prefix == Bech32Prefix::default() { "# " } else { "" };
-        let prefix = quoted(self.prefix.as_str());
+        let prefix = self.bech32_prefix();
+        let comment = if prefix == Bech32Prefix::default() { "# " } else { "" };
+        let prefix = quoted(prefix.as_str());
         rest += &format!(
             "{comment}bech32_prefix = {prefix}               # what its addresses begin with, before valcons\n"
         );
@@ -177,7 +193,7 @@ impl NewChain {
                  # address = \"tcp://10.0.0.1:26659\"       # its priv_validator_laddr: tcp://, unix:// or noise://PEERID@ip:port\n"
             );
         }
-        joined(&["\n[[chain]]\nid = ", &chain, "\n", about_key, "key = ", &key, &rest])
+        joined(&[&chain_head(&self.chain), about_key, "key = ", &key, &rest])
     }
 }
 
@@ -198,9 +214,8 @@ mod tests {
             }),
             ops_listen: "127.0.0.1:2225".parse().unwrap(),
             chain: Some(NewChain {
-                algorithm: Algorithm::Ed25519,
                 chain: ChainId::new("odd \"chain\"\\").unwrap(),
-                prefix: Bech32Prefix::default(),
+                prefix: None,
                 key,
                 public_key: None,
                 validators: vec!["tcp://10.0.0.1:26659".parse().unwrap()],
@@ -302,8 +317,8 @@ mod tests {
     fn a_prefix_is_written_if_it_is_not_the_default() {
         let mut home = home(KeySource::Threshold);
         assert!(home.render().contains("\n# bech32_prefix = \"cosmos\" "));
-        chain(&mut home).prefix = "osmo".parse().unwrap();
-        assert_eq!(read(&home).chains[0].bech32_prefix, chain(&mut home).prefix);
+        chain(&mut home).prefix = Some("osmo".parse().unwrap());
+        assert_eq!(read(&home).chains[0].bech32_prefix.as_str(), "osmo");
     }
 
     /// The text with the `# ` of these lines taken away.
@@ -347,6 +362,7 @@ mod tests {
                 "privval_version",
                 "non_rp_extensions",
                 "raw_bytes",
+                "vote_encoding",
                 "height_jump",
                 "bech32_prefix",
             ] {

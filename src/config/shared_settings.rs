@@ -1,15 +1,16 @@
-//! What a member that is new to a chain takes over from another one's `cosigner.toml`: how the chain's addresses and validators look,
-//! and when they go on without a vote. None of it decides what may be signed.
+//! The settings that a cosigner inherits from another one when it gets its first share of a chain.
+//! They describe the chain and its nodes. None of them widens what may be signed.
 
 use std::path::Path;
 
 use zeroize::Zeroizing;
 
+use super::new_home::chain_head;
 use super::text::{joined, quoted};
 use super::{ConfigError, Settings, effective_settings};
 use crate::types::ChainId;
 
-const SHARED: [&str; 3] = ["give_up_after", "privval_version", "bech32_prefix"];
+const SHARED: [&str; 4] = ["give_up_after", "privval_version", "vote_encoding", "bech32_prefix"];
 
 /// Those that the file sets for a chain, as lines of it.
 pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<String, ConfigError> {
@@ -23,23 +24,23 @@ pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<Strin
     Ok(lines.collect())
 }
 
-/// The file with such lines, if it has the chain as it was added to it, and sets none of these itself.
-/// Fails if the file cannot be read, or could not be with them.
+/// The file with the inherited `lines` that it does not set itself. `None` if there is nothing to
+/// add, or if the chain's table is no longer as it was written. Fails if the result is invalid.
 pub fn with_shared_settings(
     text: &str,
     file: &Path,
     chain: &ChainId,
     lines: &str,
 ) -> Result<Option<Zeroizing<String>>, ConfigError> {
-    let told: toml::Table = lines.parse().unwrap_or_default();
-    let known = SHARED.iter().filter_map(|name| Some(format!("{name} = {}\n", told.get(*name)?)));
-    let known: String = known.collect();
-    let head = format!("\n[[chain]]\nid = {}\n", quoted(chain));
+    let offered: toml::Table = lines.parse().unwrap_or_default();
+    let own: toml::Table = shared_settings(text, file, chain)?.parse().unwrap_or_default();
+    let missing = SHARED.iter().filter(|name| !own.contains_key(**name));
+    let known: String =
+        missing.filter_map(|name| Some(format!("{name} = {}\n", offered.get(*name)?))).collect();
+
+    let head = chain_head(chain);
     let place = text.find(&head).map(|at| text.split_at(at + head.len()));
     let Some((before, after)) = place.filter(|_| !known.is_empty()) else { return Ok(None) };
-    if !shared_settings(text, file, chain)?.is_empty() {
-        return Ok(None);
-    }
     let with = joined(&[before, &known, after]);
     Settings::parse(&with, file, file.parent().unwrap_or(file))?;
     Ok(Some(with))
@@ -68,5 +69,17 @@ mod tests {
             assert_eq!(with_shared_settings(text, file, &chain, lines).unwrap(), None);
         }
         assert!(with_shared_settings(NEW, file, &chain, "privval_version = \"v9\"\n").is_err());
+    }
+
+    #[test]
+    fn a_setting_from_the_network_table_does_not_block_the_inherited_ones() {
+        let (file, chain) = (Path::new("/h/cosigner.toml"), ChainId::new("c").unwrap());
+        let own = format!("{NEW}bech32_prefix = \"osmo\"\n");
+        let offered = "vote_encoding = \"no_timestamp\"\nbech32_prefix = \"juno\"\n";
+        let merged = with_shared_settings(&own, file, &chain, offered).unwrap().unwrap();
+        assert_eq!(
+            shared_settings(&merged, file, &chain).unwrap(),
+            "vote_encoding = \"no_timestamp\"\nbech32_prefix = \"osmo\"\n"
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::fmt::Display;
 
 use super::{Home, MemberChange, write_member_list};
 use crate::config::{
-    Bech32Prefix, KeySource, NewChain, Overrides, Settings, render_cluster, shared_settings,
+    KeySource, NewChain, Overrides, Settings, render_cluster, shared_settings,
     with_shared_settings, with_tables,
 };
 use crate::custody::Generation;
@@ -405,11 +405,9 @@ impl KeyShares<'_> {
         if settings.chains.iter().any(|known| known.id == *chain) {
             return Ok(());
         }
-        let list = self.home.cluster().map_err(text)?;
         let chain = NewChain {
-            algorithm: list.keys().get(chain).ok_or_else(|| none(chain))?.public_key.algorithm(),
             chain: chain.clone(),
-            prefix: Bech32Prefix::default(),
+            prefix: None,
             key: KeySource::Threshold,
             public_key: None,
             validators: Vec::new(),

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use cosigner::privval::proto::message::Sum;
-use cosigner::privval::{BlockId, Fields, VoteKind};
-use cosigner::types::{PublicKey, Signature, Verifier};
+use cosigner::privval::{BlockId, Fields, VoteEncoding, VoteKind};
+use cosigner::types::{ChainId, PublicKey, Signature, Verifier};
 use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 
@@ -78,6 +78,7 @@ pub struct Asker {
     runtime: Runtime,
     node: Node,
     public_key: Option<PublicKey>,
+    vote_encoding: VoteEncoding,
     took: Duration,
     retries: u32,
 }
@@ -101,7 +102,8 @@ impl Asker {
     fn listen_as(address: &str, chain: &str) -> Self {
         let runtime = Builder::new_current_thread().enable_all().build().unwrap();
         let node = runtime.block_on(Node::listen(address, chain)).unwrap();
-        Self { runtime, node, public_key: None, took: Duration::ZERO, retries: 0 }
+        let vote_encoding = VoteEncoding::Standard;
+        Self { runtime, node, public_key: None, vote_encoding, took: Duration::ZERO, retries: 0 }
     }
 
     /// What a cosigner dials.
@@ -119,11 +121,17 @@ impl Asker {
         self.public_key = Some(public_key);
     }
 
+    /// Sends and verifies votes as a node with this encoding does.
+    pub fn use_vote_encoding(&mut self, encoding: VoteEncoding) {
+        self.vote_encoding = encoding;
+    }
+
     /// Asks, and asks again as CometBFT does, until `limit` has passed.
     pub fn ask(&mut self, ask: &Ask, limit: Duration) -> Ending {
         let (chain, extension) = (self.node.chain().to_owned(), ask.extension.as_deref());
         let extension = extension.or(ask.non_rp.as_ref().map(|_| &[][..]));
-        let mut request = content::request(&chain, &ask.fields, extension);
+        let fields = self.vote_encoding.signed_fields(&ask.fields);
+        let mut request = content::request(&chain, &fields, extension);
         if let (Sum::SignVoteRequest(asked), Some(raw)) = (&mut request, &ask.non_rp) {
             asked.vote.as_mut().unwrap().non_rp_extension.clone_from(raw);
         }
@@ -175,6 +183,14 @@ impl Asker {
     fn verify(&self, ask: &Ask, signed: content::Signed) -> Ending {
         let key = self.public_key.as_ref().expect("verify_with comes before ask");
         let (chain, extension) = (self.node.chain(), ask.extension.as_deref());
+        if self.vote_encoding != VoteEncoding::Standard {
+            let bytes = self.vote_encoding.sign_bytes(&ChainId::new(chain).unwrap(), &ask.fields);
+            let signature = Signature::new(key.algorithm(), signed.signature.clone());
+            if Verifier::new(key).unwrap().accepts(&bytes, &signature) {
+                return Ending::Signed(signed);
+            }
+            return Ending::Invalid(format!("no signature in the {} encoding", self.vote_encoding));
+        }
         // An extension of v2 has two signatures.
         let (mut first, mut extension) = (signed.clone(), extension);
         if let Some(raw) = &ask.non_rp {

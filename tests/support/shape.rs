@@ -146,6 +146,12 @@ impl Shape {
         self
     }
 
+    /// For this chain.
+    pub fn chain(mut self, chain: &'static str) -> Self {
+        self.chain = chain;
+        self
+    }
+
     /// With a key of this algorithm.
     pub fn algorithm(mut self, algorithm: Algorithm) -> Self {
         self.algorithm = algorithm;

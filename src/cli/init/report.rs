@@ -1,6 +1,7 @@
 //! What the operator reads about new homes with a whole key.
 
 use crate::backend::{Pin, Pkcs11Source, Source, Token};
+use crate::cli::network::keep_key_file_step;
 use crate::cli::provision::{
     COMPARE, NewCluster, NewKey, cluster_heading, is_trial, key_heading, listen_step, next_steps,
     on_each_machine, peer_line, stop_step, trial_steps, wrapped,
@@ -119,9 +120,10 @@ fn stop(key: &NewKey<'_>, source: &Source, homes: &str) -> String {
         Some(_) => "since the height or state file that you gave was taken",
         None => "anything for this chain by now",
     };
-    let key_file = match source {
-        Source::File(_) => " Take the key file away from the validator.",
-        Source::Pkcs11(_) | Source::AwsKms(_) => "",
+    let key_file = match (keep_key_file_step(&key.args.chain_id), source) {
+        (Some(step), _) => format!(" {step}"),
+        (None, Source::File(_)) => " Take the key file away from the validator.".to_owned(),
+        (None, Source::Pkcs11(_) | Source::AwsKms(_)) => String::new(),
     };
     let now = format!(
         "Stop whatever signs with this key now (the validator itself, tmkms, Horcrux, another cosigner), for \

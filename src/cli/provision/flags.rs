@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use clap::ArgGroup;
 
-use crate::cli::Failure;
 use crate::cli::address::{chain_id, prefix};
 use crate::cli::state::{check_chain, height, now, verifies};
+use crate::cli::{Failure, network};
 use crate::config::{Bech32Prefix, KeySource, NewChain};
 use crate::fs::read_text;
 use crate::types::{ChainId, ClusterKey, Height, PublicKey, UnixMillis};
@@ -36,9 +36,9 @@ pub(in crate::cli) struct ChainArgs {
     /// signed
     #[arg(long, group = "floor")]
     state_later: bool,
-    /// What the chain's addresses begin with, before valcons
-    #[arg(long, value_name = "PREFIX", default_value = "cosmos", value_parser = prefix)]
-    pub(super) bech32_prefix: Bech32Prefix,
+    /// What the chain's addresses begin with, before valcons [default: that of a known network, else cosmos]
+    #[arg(long, value_name = "PREFIX", value_parser = prefix)]
+    bech32_prefix: Option<Bech32Prefix>,
     /// A validator to dial, tcp://host:port, unix://path or noise://PEERID@ip:port; may be repeated
     #[arg(long = "validator", value_name = "ADDR")]
     pub(in crate::cli) validators: Vec<ValidatorAddress>,
@@ -88,8 +88,14 @@ impl ChainArgs {
         }
     }
 
+    /// Checks the flags that need no key, and prints the limits of the chain's network.
+    pub(in crate::cli) fn check(&self) -> Result<(), Failure> {
+        network::check_supported(&self.chain_id)?;
+        self.check_validators()
+    }
+
     /// Refuses a validator that is named twice, or by where it listens.
-    pub(in crate::cli) fn check_validators(&self) -> Result<(), Failure> {
+    fn check_validators(&self) -> Result<(), Failure> {
         if let Some(every) = self.validators.iter().find(|address| address.is_every_interface()) {
             return Err(Failure::usage(format!(
                 "--validator {every} names every interface of a machine, where the validator listens: write the address of its machine, \
@@ -113,6 +119,7 @@ impl ChainArgs {
         source: KeySource,
     ) -> Result<NewKey<'_>, Failure> {
         let record = self.record(&public_key, now())?;
+        network::warn_of_algorithm(&self.chain_id, public_key.algorithm());
         Ok(NewKey { args: self, public_key, source, record })
     }
 }
@@ -127,7 +134,6 @@ impl NewKey<'_> {
             // The member list has it.
             public_key: None,
             validators: self.args.validators.clone(),
-            algorithm: self.public_key.algorithm(),
         }
     }
 

@@ -7,8 +7,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 
 use super::{Cosigner, NewCluster, NewKey, home_of};
 use crate::cli::address::describe;
+use crate::cli::network::required_setting_lines;
 use crate::cli::state::AWAITS_BEGIN;
-use crate::config::BERACHAIN_RAW_BYTES;
 use crate::privval::noise::PeerId;
 use crate::types::{Algorithm, Cluster, Member};
 use crate::validator::Address;
@@ -29,16 +29,11 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
         Some(hrs) => format!("{hrs}: nothing below is signed"),
         None => "never signed: the first signature may be at any height".to_owned(),
     };
-    let raw_bytes = match key.settings().signs_raw_bytes() {
-        true => {
-            format!("raw bytes   are signed (raw_bytes = \"sign_bytes\"): {BERACHAIN_RAW_BYTES}\n")
-        }
-        false => String::new(),
-    };
+    let settings = required_setting_lines(chain);
     format!(
-        "chain       {chain}\npublic key  {}\n{algorithm}{}watermark   {watermark}\n{raw_bytes}",
+        "chain       {chain}\npublic key  {}\n{algorithm}{}watermark   {watermark}\n{settings}",
         BASE64.encode(public_key.as_bytes()),
-        describe(public_key, &key.args.bech32_prefix)
+        describe(public_key, &key.settings().bech32_prefix())
     )
 }
 

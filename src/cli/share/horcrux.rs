@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
 use super::write;
-use crate::cli::Failure;
 use crate::cli::address::describe;
 use crate::cli::bring_key::{KEPT, NewChainKey, RunningMember};
 use crate::cli::keygen::next_steps;
 use crate::cli::reshare::show;
 use crate::cli::state::{now, read_state_file, signed_elsewhere};
-use crate::config::Bech32Prefix;
+use crate::cli::{Failure, network};
+use crate::config::default_prefix;
 use crate::custody::Past;
 use crate::fs::read_text;
 use crate::home::Home;
@@ -58,7 +58,9 @@ pub(super) struct Import<'a> {
 
 impl Import<'_> {
     pub(super) fn run(&self, home: &Home) -> Result<(), Failure> {
+        network::check_supported(self.chain)?;
         let (member, public_key, share) = read(self.file)?;
+        network::warn_of_algorithm(self.chain, public_key.algorithm());
         let (chain, first) = (self.chain, self.first_record(home, &public_key)?);
         let shard = Shard::new(
             chain,
@@ -80,7 +82,7 @@ impl Import<'_> {
         crate::cli::print(&format!(
             "{}{}{}Then destroy the shards of Horcrux and their backups: enough of them still are the key.\n",
             show(&made),
-            describe(&public_key, &Bech32Prefix::default()),
+            describe(&public_key, &default_prefix(chain)) + &network::required_setting_lines(chain),
             next_steps(&made.chain)
         ))
     }

@@ -6,13 +6,13 @@ use std::path::{Path, PathBuf};
 
 use super::horcrux::{self, Program};
 use super::{PassphraseArgs, refused};
-use crate::cli::Failure;
 use crate::cli::add_chain::{Addition, Floor, TakenHome, has_already, write_all};
 use crate::cli::address::chain_id;
 use crate::cli::bring_key::{KEPT, NewChainKey, RunningMember};
 use crate::cli::reshare::show;
 use crate::cli::state::{height, now, words};
-use crate::config::parse_cluster;
+use crate::cli::{Failure, network};
+use crate::config::{parse_cluster, with_required_settings};
 use crate::custody::Past;
 use crate::home::{Home, KnownMembers};
 use crate::key_share::KeyShare;
@@ -103,7 +103,7 @@ fn open(
     // Before the passphrase, which need not be typed for a wrong file.
     check(&read_head(&file).map_err(refused)?)?;
     let passphrase = args.passphrase.recall()?;
-    let (head, content) = open_share(&file, &passphrase).map_err(refused)?;
+    let (head, mut content) = open_share(&file, &passphrase).map_err(refused)?;
     check(&head)?;
 
     let contradicts = |what| {
@@ -130,6 +130,12 @@ fn open(
             "--state-height is below what {} brings ({given} below {in_file}): take a height that the chain has not reached",
             args.file.display()
         )));
+    }
+
+    network::warn_of_limits(&head.chain);
+    // An export has the settings of a home, which must stay those of the other cosigners.
+    if first.is_some() {
+        content.settings = with_required_settings(&content.settings, &head.chain);
     }
     Ok(Opened { head, content, list, key, share, first })
 }

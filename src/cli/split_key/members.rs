@@ -8,6 +8,7 @@ use super::{Args, deal_and_prove, read_key, threshold};
 use crate::backend::ConsensusKeys;
 use crate::cli::add_chain::{extended, has_already};
 use crate::cli::failure::{Exit, Failure};
+use crate::cli::network::keep_key_file_step;
 use crate::cli::provision::{
     NewKey, Out, begin_step, check_absent, key_heading, next_steps, stop_step, write_file,
 };
@@ -126,6 +127,10 @@ fn report(args: &Args, list: &Cluster, key: &NewKey<'_>) -> String {
         _ => "",
     };
     let (out, t, serial) = (args.out.display(), args.threshold, list.serial());
+    let key_file = keep_key_file_step(&args.chain.chain_id).unwrap_or_else(|| {
+        "Keep one copy of the key file offline, and remove it from the validator and from here."
+            .to_owned()
+    });
     text.push_str(&next_steps(&[
         stop_step(key, format!(
             "Stop the validator that has used this key, and keep it stopped until step 4: if it has \
@@ -142,7 +147,7 @@ fn report(args: &Args, list: &Cluster, key: &NewKey<'_>) -> String {
         format!("{}Set priv_validator_laddr in the validator's config.toml, and start it.", begin_step(key)),
         format!(
             "Delete {out}/cosigner-*.share everywhere: with the passphrase, {t} of them are the key. \
-             Keep one copy of the key file offline, and remove it from the validator and from here."
+             {key_file}"
         ),
     ]));
     text.push_str("Back up keys/ of each home anew.\n");

@@ -1,5 +1,6 @@
 //! What the operator reads after a split.
 
+use crate::cli::network::keep_key_file_step;
 use crate::cli::provision::{
     COMPARE, NewCluster, cluster_heading, is_trial, listen_step, next_steps, on_each_machine,
     stop_step, trial_steps,
@@ -68,10 +69,12 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
             first.display(),
             threshold.t()
         ),
-        format!(
-            "Keep one copy of the key file offline, as the seed backup, and remove it from the validator{stopped} and \
-             from here. It must never be used to sign again, anywhere."
-        ),
+        keep_key_file_step(&new.key.args.chain_id).unwrap_or_else(|| {
+            format!(
+                "Keep one copy of the key file offline, as the seed backup, and remove it from the validator{stopped} and \
+                 from here. It must never be used to sign again, anywhere."
+            )
+        }),
         on_each_machine("--home /var/lib/cosigner"),
         listen_step(&new.key, signer, "the cosigners only"),
     ]);

@@ -305,7 +305,7 @@ mod tests {
 
     #[test]
     fn aggregated_commits_tell_precommits_for_the_block_from_nil_ones() {
-        let recorded = include_str!("../../tests/vectors/berachain-rpc.json");
+        let recorded = include_str!("../../tests/fixtures/vectors/berachain-rpc.json");
         let recorded: Value = serde_json::from_str(recorded).unwrap();
         let mut flags = std::collections::BTreeSet::new();
         for block in recorded["heights"].as_array().unwrap() {

@@ -11,8 +11,8 @@ use super::calls::{self, Call, Counts, Threads};
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::process::Process;
+use crate::support::trace;
 use crate::support::wait;
-use crate::trace;
 
 /// The machine may be busy with other work.
 const PATIENCE: Duration = Duration::from_secs(60);

@@ -9,7 +9,7 @@ use super::calls::Call;
 use super::traced::calls_while;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
-use crate::trace;
+use crate::support::trace;
 
 const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -5,13 +5,13 @@
 // A panic in a test's helper is a failed test, too.
 #![allow(clippy::unwrap_used, clippy::indexing_slicing)]
 
+use super::wait::TIMEOUT;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::TcpListener;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
-use std::time::Duration;
 
 use assert_cmd::Command;
 use base64::Engine as _;
@@ -19,11 +19,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use serde_json::Value;
 use tempfile::TempDir;
 
-use super::cluster::own_memory;
+use super::cluster;
 use super::secret;
-
-/// A command that is still running then has not refused.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 pub(crate) const CHAIN: &str = "test-chain-1";
 pub(crate) const ADDRESS: &str = "56475AA75463474C0285DF5DBF2BCAB73DA65135";
@@ -73,12 +70,8 @@ pub(crate) fn cosigner(args: &[&str]) -> Ended {
 
 /// With this on its standard input.
 pub(crate) fn cosigner_told(input: &str, args: &[&str]) -> Ended {
-    let mut command = Command::cargo_bin("cosigner").unwrap();
-    for (name, _) in std::env::vars().filter(|(name, _)| name.starts_with("COSIGNER_")) {
-        command.env_remove(name);
-    }
-    command.env_remove("RUNTIME_DIRECTORY").env("XDG_RUNTIME_DIR", own_memory());
-    command.args(args).write_stdin(input).timeout(PATIENCE).output().unwrap().into()
+    let mut command = Command::from_std(cluster::command());
+    command.args(args).write_stdin(input).timeout(TIMEOUT).output().unwrap().into()
 }
 
 /// The key of the seed 00..1f, as CometBFT writes it.

@@ -1,5 +1,6 @@
 //! A cluster of real `cosigner` processes on loopback, as `split-key` and `start` make it.
 
+use super::wait::TIMEOUT;
 use std::env;
 use std::fs::{self, DirBuilder};
 use std::io::Write as _;
@@ -8,7 +9,6 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, ExitStatus, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
 
 use cosigner::types::PublicKey;
 use serde_json::Value;
@@ -22,10 +22,6 @@ pub use super::shape::{Backend, Mode, Shape};
 
 /// The chain that every test cluster signs for.
 pub const CHAIN: &str = "cosigner-test-1";
-
-/// How long a cluster may take to elect somebody. The machine may be busy with other work; what an
-/// election should take is measured by `cluster_failover`, not here.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 struct Member {
     home: PathBuf,
@@ -355,7 +351,7 @@ impl Cluster {
 
     /// Waits for a member to end by itself.
     pub fn wait_ended(&mut self, id: usize) -> ExitStatus {
-        self.take_process(id).wait(PATIENCE)
+        self.take_process(id).wait(TIMEOUT)
     }
 
     /// How a member that ends by itself has ended, if it has.
@@ -367,7 +363,7 @@ impl Cluster {
     /// What a member waits for before it gives anything, as `/readyz` has it; `None` if it waits for nobody.
     pub fn fenced(&self, id: usize) -> Option<String> {
         let answer =
-            wait::some(PATIENCE, || format!("/readyz of member {id}"), || self.get(id, "/readyz"));
+            wait::some(TIMEOUT, || format!("/readyz of member {id}"), || self.get(id, "/readyz"));
         let line = answer.body.lines().find(|line| line.starts_with("state_fenced"));
         assert!(line.is_none() || answer.status == 503, "{}", answer.status);
         line.map(str::to_owned)
@@ -378,7 +374,7 @@ impl Cluster {
         let names: Vec<String> = missing.iter().map(|id| format!("member {id}")).collect();
         let end = format!("waiting for {}; start what is down", names.join(", "));
         let waits = || self.fenced(id).is_some_and(|line| line.ends_with(&end));
-        wait::until(PATIENCE, || format!("member {id} to be fenced, {end}"), waits);
+        wait::until(TIMEOUT, || format!("member {id} to be fenced, {end}"), waits);
     }
 
     /// What a member has said so far.
@@ -419,7 +415,7 @@ impl Cluster {
 
     /// `GET /status`.
     pub fn status(&self, id: usize) -> Value {
-        wait::some(PATIENCE, || format!("/status of member {id}"), || self.try_status(id))
+        wait::some(TIMEOUT, || format!("/status of member {id}"), || self.try_status(id))
     }
 
     /// Why the member is not ready, if it answers. A standby without a validator is ready here: it
@@ -432,17 +428,14 @@ impl Cluster {
 
     /// Waits until the member could sign.
     pub fn wait_ready(&mut self, id: usize) {
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             self.assert_running();
             let reasons = self.not_ready(id);
             if reasons.as_ref().is_some_and(Vec::is_empty) {
                 return;
             }
-            assert!(
-                Instant::now() < deadline,
-                "member {id} not ready in {PATIENCE:?}: {reasons:?}"
-            );
+            assert!(Instant::now() < deadline, "member {id} not ready in {TIMEOUT:?}: {reasons:?}");
             thread::sleep(Duration::from_millis(10));
         }
     }
@@ -464,13 +457,13 @@ impl Cluster {
     /// the leader coordinates its own requests, and what it signs is not replicated.
     pub fn wait_all_linked(&self) {
         let all = || self.ids().into_iter().all(|id| self.is_linked(id));
-        wait::until(PATIENCE, || "all members to be connected".into(), all);
+        wait::until(TIMEOUT, || "all members to be connected".into(), all);
     }
 
     /// Who leads, once the leader itself and every other running member agree on it.
     pub fn wait_leader(&self) -> usize {
         wait::some(
-            PATIENCE,
+            TIMEOUT,
             || "a leader that all running members agree on".into(),
             || {
                 let running = self.running();
@@ -519,4 +512,10 @@ impl Drop for Cluster {
             println!("--- kept for inspection: {}", directory.keep().display());
         }
     }
+}
+
+/// Rewrites a member's `cosigner.toml`.
+pub fn edit(cluster: &Cluster, id: usize, change: impl FnOnce(String) -> String) {
+    let path = cluster.home(id).join("cosigner.toml");
+    fs::write(&path, change(fs::read_to_string(&path).unwrap())).unwrap();
 }

@@ -1,5 +1,6 @@
 //! A real CometBFT node with one validator, on loopback.
 
+use super::wait::TIMEOUT;
 use std::env;
 use std::fs;
 use std::net::SocketAddr;
@@ -16,9 +17,6 @@ use tempfile::TempDir;
 use super::cluster::CHAIN;
 use super::process::{Process, tail};
 use super::{http, key, ports, wait};
-
-/// How long a node may take for anything that does not depend on a signer's failure.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Who signs for the node.
 pub enum Signer {
@@ -229,7 +227,7 @@ impl Comet {
     pub fn wait_signer_missing(&self) {
         let gone =
             || fs::read_to_string(self.log()).unwrap().contains("Error accepting connection");
-        wait::until(PATIENCE, || "the node to miss its signer".into(), gone);
+        wait::until(TIMEOUT, || "the node to miss its signer".into(), gone);
     }
 
     /// `kill -9`. A node that waits for a signer takes minutes to end otherwise.
@@ -302,7 +300,7 @@ impl Comet {
 
     /// Waits for the node to end by itself.
     pub fn wait_end(&mut self) -> ExitStatus {
-        self.process.as_mut().unwrap().wait(PATIENCE)
+        self.process.as_mut().unwrap().wait(TIMEOUT)
     }
 
     /// The commits of heights 1 to `last`, read from the blocks above them.
@@ -310,7 +308,7 @@ impl Comet {
         (1..=last)
             .map(|height| {
                 let path = format!("/block?height={}", height + 1);
-                let block = wait::some(PATIENCE, || path.clone(), || self.rpc(&path));
+                let block = wait::some(TIMEOUT, || path.clone(), || self.rpc(&path));
                 let commit = &block["block"]["last_commit"];
                 let signatures = commit["signatures"].as_array().unwrap();
                 assert_eq!(signatures.len(), 1, "a chain of one validator: {commit}");
@@ -328,7 +326,7 @@ impl Comet {
         let address = hex::encode_upper(public_key.address());
         let is_missed = |height: &i64| {
             let path = format!("/block?height={}", height + 1);
-            let block = wait::some(PATIENCE, || path.clone(), || self.rpc(&path));
+            let block = wait::some(TIMEOUT, || path.clone(), || self.rpc(&path));
             let mut all = block["block"]["last_commit"]["signatures"].as_array().unwrap().iter();
             !all.any(|it| it["validator_address"] == address && number(&it["block_id_flag"]) == 2)
         };

@@ -1,29 +1,11 @@
 //! Members that join a cluster, and leave it, while it signs: the steps of docs/shares.md.
 
+use super::cli::told;
+use super::wait::TIMEOUT;
 use std::fs;
-use std::io::Write as _;
-use std::path::Path;
-use std::process::Stdio;
-use std::time::Duration;
 
 use super::cluster::{Cluster, command};
 use super::{ports, wait};
-
-/// For what takes a second while the machine does nothing else.
-const PATIENCE: Duration = Duration::from_secs(60);
-
-/// A command of `cosigner member` or `cosigner certificate`, told this word.
-pub fn told(home: &Path, args: &[&str], word: &str) -> String {
-    let mut command = command();
-    command.args(args).arg("--home").arg(home).stdin(Stdio::piped()).stdout(Stdio::piped());
-    let mut running = command.stderr(Stdio::piped()).spawn().unwrap();
-    // One that asks for nothing may have ended.
-    let _ = writeln!(running.stdin.take().unwrap(), "{word}");
-    let done = running.wait_with_output().unwrap();
-    let said = String::from_utf8([done.stdout, done.stderr].concat()).unwrap();
-    assert!(done.status.success(), "{args:?}: {said}");
-    said
-}
 
 /// Runs `cosigner reload` beside a member's node.
 pub fn reload(cluster: &Cluster, id: usize) -> String {
@@ -97,7 +79,7 @@ pub fn admit(cluster: &mut Cluster) -> (usize, String) {
     fs::write(home.join("cosigner.toml"), settings).unwrap();
     cluster.start(new);
     let is_current = || cluster.log(new).contains("this disk is current");
-    wait::until(PATIENCE, || cluster.log(new), is_current);
+    wait::until(TIMEOUT, || cluster.log(new), is_current);
     (new, address)
 }
 
@@ -136,5 +118,5 @@ pub fn wait_linked(cluster: &Cluster, id: usize, members: usize) {
         let linked = |member: &&serde_json::Value| member["connected"] == true;
         status["members"].as_array().is_some_and(|all| all.iter().filter(linked).count() >= members)
     };
-    wait::until(PATIENCE, || cluster.log(id), are_linked);
+    wait::until(TIMEOUT, || cluster.log(id), are_linked);
 }

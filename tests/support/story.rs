@@ -1,14 +1,10 @@
 //! What a real node's chain goes through while cosigners die, and how it must look afterwards.
 
-use std::time::Duration;
+use super::wait::TIMEOUT;
 
 use super::cluster::Cluster;
 use super::comet::Comet;
 use super::wait;
-
-/// A step of the story may take this long on a busy machine; what it should take is measured
-/// elsewhere.
-const PATIENCE: Duration = Duration::from_secs(60);
 
 /// What happened to the connection between node and cluster.
 #[derive(Default)]
@@ -23,16 +19,16 @@ pub fn kill_and_restart(cluster: &mut Cluster, node: &mut Comet, id: usize, stor
         story.holders_killed += 1;
     }
     cluster.kill(id);
-    node.wait_blocks(10, PATIENCE);
+    node.wait_blocks(10, TIMEOUT);
     cluster.start(id);
     cluster.wait_ready(id);
     cluster.wait_leader();
-    node.wait_blocks(5, PATIENCE);
+    node.wait_blocks(5, TIMEOUT);
 }
 
 /// The member that holds the connection; waits while it is being picked up by another one.
 pub fn wait_holder(cluster: &Cluster) -> usize {
-    wait::some(PATIENCE, || "a member that holds the connection".into(), || cluster.holder())
+    wait::some(TIMEOUT, || "a member that holds the connection".into(), || cluster.holder())
 }
 
 /// Every block was committed with our signature, in round 0 but for those that saw the connection die.

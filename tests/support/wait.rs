@@ -3,6 +3,10 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+/// How long a test waits for something that must happen. It is far longer than anything needs,
+/// because the machine may be busy, and it measures nothing.
+pub const TIMEOUT: Duration = Duration::from_secs(60);
+
 /// How often is looked.
 const INTERVAL: Duration = Duration::from_millis(5);
 

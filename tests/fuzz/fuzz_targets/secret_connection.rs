@@ -7,7 +7,7 @@ use libfuzzer_sys::arbitrary;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex, split};
 use tokio::runtime::Builder;
 
-#[path = "../../hostile/secret.rs"]
+#[path = "../../processes/transports/hostile/secret.rs"]
 mod secret;
 
 /// What the node does.

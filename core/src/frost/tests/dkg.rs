@@ -6,7 +6,7 @@ use serde_json::Value;
 use super::*;
 use crate::frost::dkg::{Dealing, DkgError, DkgFault, Plan, SharePart, Transcript};
 
-const ZF: &str = include_str!("../../../../tests/vectors/zf-dkg.json");
+const ZF: &str = include_str!("../../../../tests/fixtures/vectors/zf-dkg.json");
 
 type Dealings = BTreeMap<MemberId, Dealing>;
 /// Receiver → dealer → part.

@@ -8,8 +8,9 @@ use serde_json::Value;
 
 use super::*;
 
-const RFC: &str = include_str!("../../../../tests/vectors/rfc9591-frost-ed25519-sha512.json");
-const ZF: &str = include_str!("../../../../tests/vectors/zf-vectors.json");
+const RFC: &str =
+    include_str!("../../../../tests/fixtures/vectors/rfc9591-frost-ed25519-sha512.json");
+const ZF: &str = include_str!("../../../../tests/fixtures/vectors/zf-vectors.json");
 
 fn bytes(value: &Value) -> Vec<u8> {
     hex::decode(value.as_str().unwrap()).unwrap()

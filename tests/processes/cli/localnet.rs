@@ -1,0 +1,91 @@
+//! `cosigner localnet`, from the program alone.
+
+use std::os::unix::process::CommandExt as _;
+use std::path::Path;
+use std::process::{Command, Output, Stdio};
+use std::{env, fs};
+
+use rustix::process::{Pid, Signal, kill_process};
+use tempfile::TempDir;
+
+use crate::support::cluster::command;
+use crate::support::wait;
+use crate::support::wait::TIMEOUT;
+
+/// Started where there is nothing else, with a directory of its own for temporary files.
+fn localnet(arguments: &[&str], temporary: &TempDir) -> Command {
+    let mut localnet = command();
+    localnet.arg("localnet").args(arguments).current_dir(temporary.path());
+    localnet.env("TMPDIR", temporary.path()).env("HOME", temporary.path());
+    localnet
+}
+
+fn text(output: &Output) -> String {
+    String::from_utf8_lossy(&output.stdout).into_owned() + &String::from_utf8_lossy(&output.stderr)
+}
+
+/// Processes whose command line names this directory.
+fn processes_of(directory: &Path) -> Vec<String> {
+    let needle = directory.to_str().unwrap();
+    let lines = fs::read_dir("/proc").unwrap().filter_map(|entry| {
+        let line = fs::read(entry.ok()?.path().join("cmdline")).ok()?;
+        let line = String::from_utf8_lossy(&line).replace('\0', " ");
+        line.contains(needle).then_some(line)
+    });
+    lines.collect()
+}
+
+fn assert_nothing_is_left(temporary: &TempDir) {
+    let left: Vec<_> = fs::read_dir(temporary).unwrap().map(|it| it.unwrap().path()).collect();
+    assert!(left.is_empty(), "{left:?}");
+    assert_eq!(processes_of(temporary.path()), Vec::<String>::new());
+}
+
+#[test]
+fn shows_blocks_while_the_leader_is_killed_and_leaves_nothing_behind() {
+    let temporary = tempfile::tempdir().unwrap();
+    let arguments = ["--blocks", "12", "--interval", "50", "--kill-leader"];
+    let done = localnet(&arguments, &temporary).output().unwrap();
+    let said = text(&done);
+    assert!(done.status.success(), "{said}");
+    let heights = said.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
+    assert_eq!(heights.collect::<Vec<u64>>(), (1..=12).collect::<Vec<_>>(), "{said}");
+    for part in
+        ["kill -9 of cosigner", "is started again", "blocks=12 failovers=1", "not a benchmark"]
+    {
+        assert!(said.contains(part), "{part}: {said}");
+    }
+    // Two of three signed each block, and who they were is known.
+    let first = said.lines().find(|line| line.trim_start().starts_with("1 ")).unwrap();
+    assert!(first.contains(" ms") && first.split_whitespace().count() >= 6, "{first}");
+    assert_nothing_is_left(&temporary);
+}
+
+#[test]
+fn a_signal_ends_it_cleanly_and_its_death_ends_the_cosigners() {
+    for signal in [Signal::INT, Signal::TERM, Signal::KILL] {
+        let temporary = tempfile::tempdir().unwrap();
+        let mut start = localnet(&["--interval", "100"], &temporary);
+        let mut running = start.process_group(0).stdout(Stdio::null()).spawn().unwrap();
+        let members = || processes_of(temporary.path()).len();
+        wait::until(TIMEOUT, || "three cosigners".into(), || members() == 3);
+        kill_process(Pid::from_child(&running), signal).unwrap();
+        let ended = running.wait().unwrap();
+        wait::until(TIMEOUT, || "the cosigners to end".into(), || members() == 0);
+        if signal != Signal::KILL {
+            assert!(ended.success(), "{signal:?}: {ended}");
+            assert_nothing_is_left(&temporary);
+        }
+    }
+}
+
+#[test]
+fn a_reader_that_goes_away_ends_it() {
+    let temporary = tempfile::tempdir().unwrap();
+    let mut start = localnet(&["--interval", "20"], &temporary);
+    let mut running = start.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
+    drop(running.stdout.take());
+    wait::some(TIMEOUT, || "the end".into(), || running.try_wait().unwrap());
+    assert_nothing_is_left(&temporary);
+    assert!(env::temp_dir().exists());
+}

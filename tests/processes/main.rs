@@ -1,0 +1,121 @@
+//! Tests with real processes, in one binary, because linking takes longer than compiling.
+//!
+//! `cargo test --test processes -- cli::state::` runs one file. See `tests/README.md`.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
+#![allow(clippy::string_slice, clippy::cast_possible_truncation)]
+#![allow(unreachable_pub, reason = "nothing outside uses this crate")]
+
+/// Whole keys in tokens and AWS KMS, and the gRPC service.
+mod backends {
+    pub mod awskms_backend;
+    pub mod key_faults;
+    pub mod signer_service;
+    pub mod signer_service_backends;
+}
+
+/// Commands, flags and files.
+mod cli {
+    pub mod algorithms;
+    pub mod conformance;
+    pub mod encrypted_keys;
+    pub mod forms;
+    pub mod init;
+    pub mod installed;
+    pub mod localnet;
+    pub mod peer_id;
+    pub mod places;
+    pub mod settings;
+    pub mod split_key;
+    pub mod start_refusals;
+    pub mod state;
+    pub mod state_cluster;
+    pub mod state_handover;
+    pub mod state_import;
+}
+
+/// Homes and binaries of earlier releases.
+mod compat {
+    pub mod released;
+    pub mod upgrade;
+}
+
+/// Adding, activating and migrating keys.
+mod keys {
+    pub mod another_chain;
+    pub mod begin;
+    pub mod horcrux_shards;
+    pub mod keys_while_running;
+    pub mod migration;
+}
+
+/// Resharing, membership changes and certificates.
+mod membership {
+    pub mod changes;
+    pub mod ended_chains;
+    pub mod members;
+    pub mod renewal;
+    pub mod reshare;
+}
+
+/// Status, findings, metrics, reload and drain.
+mod ops {
+    pub mod doctor;
+    pub mod drain;
+    pub mod explain;
+    pub mod findings;
+    pub mod leader_transfer;
+    pub mod live_page;
+    pub mod metrics;
+    pub mod monitoring;
+    pub mod reload;
+    pub mod systemd;
+    pub mod told;
+}
+
+/// Real CometBFT nodes.
+mod real_nodes {
+    pub mod equal_validators;
+    pub mod node_matrix;
+    pub mod noise_node;
+    pub mod real_node;
+    pub mod whole_key_nodes;
+}
+
+/// Restored, copied and lost disks.
+mod rollback {
+    pub mod accidents;
+    pub mod another_signer;
+    pub mod older_files;
+    pub mod older_holders;
+    pub mod recovery;
+    pub mod recovery_state;
+}
+
+/// Signing, failover and conflicting requests.
+mod signing {
+    pub mod beside;
+    pub mod bls;
+    pub mod cluster_conflicts;
+    pub mod cluster_failover;
+    pub mod cluster_sizes;
+    pub mod extensions;
+    pub mod gno;
+    pub mod many_chains;
+    pub mod networks;
+    pub mod outage;
+    pub mod raw_bytes;
+    pub mod rule_battery;
+}
+
+/// Connections to nodes.
+mod transports {
+    pub mod hostile;
+    pub mod noise;
+    pub mod validator;
+}
+
+mod chaos;
+mod manual;
+#[path = "../support/mod.rs"]
+mod support;

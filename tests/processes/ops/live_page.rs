@@ -1,0 +1,146 @@
+//! The live page of the ops port in a real browser, with a real cluster. `scripts/test page` installs Chromium.
+
+mod browser;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, JoinHandle};
+use std::time::Duration;
+
+use serde_json::json;
+
+use crate::support::asker::{Ask, Asker, Kind};
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::wait;
+use crate::support::wait::TIMEOUT;
+use browser::Browser;
+
+/// Whoever takes it for markup makes an element of it, and asks for an image.
+const MARKUP: &str = "<img/src=x><b>b</b>";
+
+/// The least contrast between a text and the page, of all texts that can be seen. 4.5 is WCAG's AA.
+const CONTRAST: &str = "(() => {
+    const light = (color) => {
+        const [r, g, b] = color.match(/[\\d.]+/g).slice(0, 3).map((part) => part / 255)
+            .map((part) => part <= .04045 ? part / 12.92 : ((part + .055) / 1.055) ** 2.4);
+        return .2126 * r + .7152 * g + .0722 * b + .05;
+    };
+    const paper = light(getComputedStyle(document.body).backgroundColor);
+    const texts = [...document.querySelectorAll('body *:not(script, style, noscript, circle + text)')].filter((element) =>
+        [...element.childNodes].some((node) => node.nodeType === Node.TEXT_NODE && node.data.trim()));
+    return Math.min(...texts.map((element) => {
+        const style = getComputedStyle(element);
+        const ink = light(element instanceof SVGElement ? style.fill : style.color);
+        return Math.max(ink, paper) / Math.min(ink, paper);
+    }));
+})()";
+
+/// A validator that votes without a break.
+struct Voting {
+    ends: Arc<AtomicBool>,
+    /// Leaves a height out.
+    skips: Arc<AtomicBool>,
+    thread: JoinHandle<()>,
+}
+
+impl Voting {
+    fn begin(mut asker: Asker) -> Self {
+        let (ends, skips) = (Arc::<AtomicBool>::default(), Arc::<AtomicBool>::default());
+        let (has_ended, is_left_out) = (Arc::clone(&ends), Arc::clone(&skips));
+        let votes = move || {
+            for height in (1..).take_while(|_| !has_ended.load(Ordering::Relaxed)) {
+                if is_left_out.swap(false, Ordering::Relaxed) {
+                    continue;
+                }
+                for kind in [Kind::Prevote, Kind::Precommit] {
+                    // One may fail on a busy machine. The page then shows that.
+                    asker.ask(&Ask::new(kind, height, [1; 32]), TIMEOUT);
+                }
+                thread::sleep(Duration::from_millis(40));
+            }
+        };
+        Self { ends, skips, thread: thread::spawn(votes) }
+    }
+
+    fn end(self) {
+        self.ends.store(true, Ordering::Relaxed);
+        self.thread.join().unwrap();
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium: scripts/test page"]
+fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
+    let (mut asker, mut wrong) = (Asker::listen(), Asker::listen_for(MARKUP));
+    let shape = Shape::new(2, 3).validator(2, asker.address()).validator(2, wrong.address());
+    let mut cluster = Cluster::new(shape);
+    asker.verify_with(cluster.public_key());
+    cluster.start_all();
+    let origin = format!("http://{}/", cluster.ops(1));
+    let mut browser = Browser::start();
+    browser.look(1100, false);
+    browser.open(&origin);
+
+    // The whole cluster from a member that no validator is connected to.
+    browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No vote yet"]);
+    let voting = Voting::begin(asker);
+    let has_votes =
+        || browser.eval("document.querySelectorAll('.votes > .signed').length > 60") == true;
+    wait::until(TIMEOUT, || "60 votes".into(), has_votes);
+    browser.wait_shown(&["asks member 2", "votes signed, usually within"]);
+    browser.picture("light");
+    voting.skips.store(true, Ordering::Relaxed);
+    browser.wait_shown(&["votes missed", "run cosigner explain"]);
+    assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
+
+    // By keyboard alone: to the newest vote, to an older one, and what is known of it. That must not be the one left out.
+    let newest_are_signed =
+        "document.querySelectorAll('.votes > .signed:nth-last-child(-n + 5)').length";
+    let is_past_the_gap = || browser.eval(newest_are_signed) == 5;
+    wait::until(TIMEOUT, || "5 votes after the gap".into(), is_past_the_gap);
+    while browser.eval("document.activeElement.parentNode.className") != "votes" {
+        browser.press("Tab");
+    }
+    browser.press("ArrowLeft");
+    browser.wait_shown(&["Height ", "What each member did"]);
+    while browser.eval("document.activeElement.nodeName") != "SUMMARY" {
+        browser.press("Tab");
+    }
+    browser.press("Enter");
+    browser.wait_shown(&["watermark on disk"]);
+
+    browser.look(1100, true);
+    assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
+    assert_eq!(wrong.ask_public_key(TIMEOUT), None);
+    browser.wait_shown(&["validator_mismatch", MARKUP]);
+    assert_eq!(browser.eval("document.querySelectorAll('img, b').length"), json!(0));
+    browser.picture("dark");
+
+    cluster.kill(3);
+    let address = cluster.status(1)["members"][2]["address"].as_str().unwrap().to_owned();
+    let away = format!("Member 3 at {address} is down or cannot be reached");
+    browser.wait_shown(&[
+        "Votes are signed, but look at this",
+        &away,
+        "Start it",
+        "2 of 3 cosigners",
+    ]);
+    browser.picture("member-killed");
+    browser.look(360, true);
+    assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));
+    browser.picture("phone");
+
+    let (requests, complaints) = browser.requests_and_complaints();
+    let is_foreign = |url: &&String| !url.starts_with(&origin) && !url.starts_with("data:");
+    assert_eq!(requests.iter().find(is_foreign), None);
+    assert_eq!(complaints, [""; 0]);
+
+    // The node of the page itself.
+    cluster.start(3);
+    browser.wait_shown(&["3 of 3 cosigners"]);
+    cluster.kill(1);
+    browser.wait_shown(&["This cosigner does not answer", "another member"]);
+    cluster.start(1);
+    browser.wait_shown(&["live", "3 of 3 cosigners"]);
+    voting.end();
+}

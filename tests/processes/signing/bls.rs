@@ -1,0 +1,138 @@
+//! A split BLS12-381 key through its life, with real processes.
+
+use std::fs;
+
+use cosigner::config::parse_cluster;
+use cosigner::privval::VoteEncoding;
+use cosigner::privval::proto::{SignBytesRequest, message::Sum};
+use cosigner::types::{Algorithm, ChainId, Signature, Verifier};
+use serde_json::Value;
+
+use crate::support::asker::Asker;
+use crate::support::cli::told;
+use crate::support::cluster::{CHAIN, Shape};
+use crate::support::holders::{join, leave, reload, reshare};
+use crate::support::votes::signs;
+use crate::support::votes::started;
+use crate::support::votes::while_voting;
+use crate::support::{key, wait};
+
+const BERACHAIN: &str = "testnet-beacon-80069";
+
+fn json(path: &std::path::Path) -> Value {
+    serde_json::from_slice(&fs::read(path).unwrap()).unwrap()
+}
+
+#[test]
+fn a_key_is_split_renewed_moved_to_other_members_and_put_together_again() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3).algorithm(Algorithm::Bls12381));
+    let (key, validator) = (cluster.public_key(), asker.address());
+    assert!(told(cluster.home(2), &["address"], "").contains(&key.base64()));
+    let next = while_voting(&mut asker, || {
+        assert!(reshare(&cluster, 2, &[]).unwrap().contains("generation 2"));
+        join(&mut cluster, &validator);
+        leave(&mut cluster, &[1]);
+    });
+    cluster.kill(2);
+    signs(&mut asker, next);
+
+    let whole = cluster.directory().join("whole.json");
+    let keys = [3, 4].map(|id| {
+        cluster.terminate(id);
+        cluster.home(id).join("keys").display().to_string()
+    });
+    told(
+        cluster.home(3),
+        &[
+            "share",
+            "combine",
+            "--chain-id",
+            CHAIN,
+            "--out",
+            whole.to_str().unwrap(),
+            &keys[0],
+            &keys[1],
+        ],
+        CHAIN,
+    );
+    assert_eq!(json(&whole), json(&cluster.directory().join("priv_validator_key.json")));
+}
+
+#[test]
+fn members_make_a_bls_key_for_berachain_beside_an_ed25519_one() {
+    let (cluster, mut first) = started(Shape::new(2, 3));
+    let mut asker = Asker::listen_for(BERACHAIN);
+    asker.use_vote_encoding(VoteEncoding::NoTimestamp);
+    while_voting(&mut first, || {
+        let keygen =
+            ["keygen", "--chain-id", BERACHAIN, "--threshold", "2", "--algorithm", "bls12_381"];
+        let said = told(cluster.home(1), &keygen, "");
+        let path = cluster.home(2).join("cluster.toml");
+        let list = parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
+        let key = &list.keys()[&ChainId::new(BERACHAIN).unwrap()].public_key;
+        assert!(key.algorithm() == Algorithm::Bls12381 && said.contains(&key.base64()), "{said}");
+
+        let has_chain =
+            |id: &usize| cluster.get(*id, "/status").is_some_and(|it| it.body.contains(BERACHAIN));
+        wait::until(
+            std::time::Duration::from_secs(60),
+            || cluster.log(3),
+            || cluster.ids().iter().all(has_chain),
+        );
+        let settings = cluster.home(3).join("cosigner.toml");
+        let table = format!(
+            "\n[[validator]]\nchain_id = \"{BERACHAIN}\"\naddress = \"{}\"\n",
+            asker.address()
+        );
+        fs::write(&settings, fs::read_to_string(&settings).unwrap() + &table).unwrap();
+        reload(&cluster, 3);
+        asker.verify_with(key.clone());
+        signs(&mut asker, 7);
+        let request = SignBytesRequest { value: vec![9; 32], ..SignBytesRequest::default() };
+        let Sum::SignBytesResponse(response) = asker.exchange(&Sum::SignBytesRequest(request))
+        else {
+            panic!()
+        };
+        let signature = Signature::new(Algorithm::Bls12381, response.signature);
+        assert!(Verifier::new(key).unwrap().accepts(&[9; 32], &signature), "{:?}", response.error);
+    });
+}
+
+#[test]
+fn a_key_of_berachain_enters_members_that_run_with_its_raw_bytes() {
+    let (cluster, _first) = started(Shape::new(2, 3));
+    let path = |name: &str| cluster.directory().join(name).display().to_string();
+    let mut asker = Asker::listen_for(BERACHAIN);
+    asker.use_vote_encoding(VoteEncoding::NoTimestamp);
+    asker.verify_with(key::write_throwaway_of(Algorithm::Bls12381, path("bera.json").as_ref()));
+    crate::support::secret::write(cluster.directory().join("passphrase"), "eight or more letters");
+    let (list, passphrase) =
+        (cluster.home(1).join("cluster.toml"), ["--passphrase-file", &path("passphrase")]);
+    let split = [
+        "split-key",
+        "--chain-id",
+        BERACHAIN,
+        "--threshold",
+        "2",
+        "--key-file",
+        &path("bera.json"),
+        "--state-height",
+        "5",
+    ];
+    let more = [
+        "--members",
+        list.to_str().unwrap(),
+        "--out",
+        &path("bera"),
+        "--validator",
+        &asker.address(),
+    ];
+    told(cluster.home(1), &[&split[..], &more, &passphrase].concat(), "");
+    for id in cluster.ids() {
+        let file = path(&format!("bera/cosigner-{id}.share"));
+        told(cluster.home(id), &[&["share", "import", &file][..], &passphrase].concat(), "");
+    }
+    signs(&mut asker, 6);
+    let settings = fs::read_to_string(cluster.home(2).join("cosigner.toml")).unwrap();
+    assert!(settings.contains("\nraw_bytes = \"sign_bytes\""), "{settings}");
+}

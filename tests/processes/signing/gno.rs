@@ -1,0 +1,251 @@
+//! gno.land: its files, and a node that knows its signers by their key.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::Duration;
+
+use cosigner::privval::secret_connection::handshake;
+use serde_json::Value;
+
+use crate::support::cli::run;
+use crate::support::cli::told;
+use crate::support::cluster::{Cluster, Shape};
+use crate::support::holders::reload;
+use crate::support::process::{Process, tail};
+use crate::support::{http, ports, secret, wait};
+
+const PATIENCE: Duration = Duration::from_secs(120);
+const VERSION: &str = "v1.7.1";
+
+/// A throwaway key of a node, and its state after height 6.
+const KEY: &str = include_str!("../../fixtures/gno/key.json");
+const STATE: &str = include_str!("../../fixtures/gno/state.json");
+const ADDRESS: &str = "g1sgc5nr7mahjmr2eupwa4xvnv2gqzdm7v52cvdt";
+
+#[test]
+fn its_key_and_state_files_are_read_and_its_address_is_printed() {
+    let directory = tempfile::tempdir().unwrap();
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let (key, state, alone) =
+        (path("key.json"), path("state.json"), directory.path().join("alone"));
+    secret::write(Path::new(&key), KEY);
+    fs::write(&state, STATE).unwrap();
+    let chain = ["--chain-id", "dev", "--bech32-prefix", "g"];
+    let members = [
+        "--cosigner",
+        "10.0.0.1:2222",
+        "--cosigner",
+        "10.0.0.2:2222",
+        "--threshold",
+        "2",
+        "--out",
+        &path("shares"),
+    ];
+    let said = told(
+        &alone,
+        &[&["split-key", "--key-file", &key, "--state-file", &state][..], &chain, &members]
+            .concat(),
+        "",
+    );
+    assert!(said.contains(ADDRESS) && said.contains("6/0/3"), "{said}");
+
+    told(
+        &alone,
+        &[&["init", "--backend", "file", "--path", &key, "--state-height", "2"][..], &chain]
+            .concat(),
+        "",
+    );
+    assert!(told(&alone, &["address"], "").contains(ADDRESS));
+    assert_eq!(told(&alone, &["address", "--format", "gno"], "").trim(), ADDRESS);
+    let (code, said) = run(&alone, &["state", "import", "--from", "cometbft", &state], "");
+    assert!(code == 2 && said.contains("--from gno"), "{said}");
+    assert!(told(&alone, &["state", "import", "--from", "gno", &state], "").contains("6/0/3"));
+
+    // Without sign bytes it could be a file of tmkms, whose steps are one lower.
+    fs::write(&state, r#"{"height":"9","round":"0","step":2}"#).unwrap();
+    let init = ["init", "--backend", "file", "--path", &key, "--state-file", &state];
+    assert_eq!(run(&directory.path().join("other"), &[&init[..], &chain].concat(), "").0, 2);
+    secret::write(
+        directory.path().join("mixed.json"),
+        KEY.replace(ADDRESS, "g1jg8mtutu9khhfwc4nxmuhcpftf0pajdhfvsqf5"),
+    );
+    let init = ["init", "--backend", "file", "--path", &path("mixed.json"), "--never-signed"];
+    let (code, said) = run(&directory.path().join("other"), &[&init[..], &chain].concat(), "");
+    assert!(code == 2 && said.contains("is not that of its key"), "{said}");
+}
+
+#[test]
+fn all_members_show_one_key_on_tcp_unless_they_have_no_identity() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let listeners =
+        [(); 2].map(|()| runtime.block_on(tokio::net::TcpListener::bind("127.0.0.1:0")).unwrap());
+    let address = |id: usize| format!("tcp://{}", listeners[id - 1].local_addr().unwrap());
+    let mut cluster =
+        Cluster::new(Shape::new(2, 2).validator(1, address(1)).validator(2, address(2)));
+    let shown = |id: usize| {
+        let next = async {
+            loop {
+                let (reader, writer) = listeners[id - 1].accept().await.unwrap().0.into_split();
+                if let Ok((.., key)) =
+                    handshake(reader, writer, &ed25519_dalek::SigningKey::from_bytes(&[1; 32]))
+                        .await
+                {
+                    return format!("ed25519:{}\n", hex::encode(key.as_bytes()));
+                }
+            }
+        };
+        runtime.block_on(async { tokio::time::timeout(PATIENCE, next).await }).unwrap()
+    };
+    cluster.start_all();
+    let printed = told(cluster.home(1), &["peer-id", "--format", "hex"], "");
+    assert!([1, 1, 2].into_iter().all(|id| shown(id) == printed));
+
+    cluster.terminate(2);
+    fs::remove_file(cluster.home(2).join("identity.json")).unwrap();
+    cluster.start(2);
+    let [one, other] = [2, 2].map(shown);
+    assert!(one != other && one != printed);
+    let made = told(cluster.home(2), &["peer-id", "--new", "--format", "hex"], "");
+    cluster.wait_ready(2);
+    reload(&cluster, 2);
+    wait::until(PATIENCE, || cluster.log(2), || shown(2) == made);
+
+    let other = r#"{"priv_key":{"type":"tendermint/PrivKeySecp256k1","value":"AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="}}"#;
+    fs::write(cluster.home(2).join("identity.json"), other).unwrap();
+    let (code, said) = run(cluster.home(2), &["peer-id", "--format", "hex"], "");
+    assert!(code == 2 && said.contains("each connection there has a new key"), "{said}");
+}
+
+/// A real `gnoland` with one validator, on loopback.
+struct Gnoland {
+    program: PathBuf,
+    directory: tempfile::TempDir,
+    rpc: SocketAddr,
+}
+
+impl Gnoland {
+    fn new() -> Self {
+        let built = Command::new(Path::new(env!("CARGO_MANIFEST_DIR")).join("scripts/cometbft"))
+            .arg(format!("gno-{VERSION}"))
+            .output()
+            .unwrap();
+        assert!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
+        let program = PathBuf::from(String::from_utf8(built.stdout).unwrap().trim_end());
+        let node = Self {
+            program,
+            directory: tempfile::tempdir().unwrap(),
+            rpc: ([127, 0, 0, 1], ports::free()).into(),
+        };
+        let config = node.path("data/config/config.toml");
+        assert!(
+            node.command()
+                .args(["config", "init", "--config-path"])
+                .arg(config)
+                .output()
+                .unwrap()
+                .status
+                .success()
+        );
+        node.edit(|config| {
+            config["rpc"]["laddr"] = format!("tcp://{}", node.rpc).into();
+            config["p2p"]["laddr"] = format!("tcp://127.0.0.1:{}", ports::free()).into();
+            config["consensus"]["timeout_commit"] = "100ms".into();
+        });
+        node
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    fn command(&self) -> Command {
+        let mut command = Command::new(&self.program);
+        command
+            .current_dir(self.directory.path())
+            .env("GNOROOT", self.program.with_file_name("source"));
+        command
+    }
+
+    fn edit(&self, edit: impl FnOnce(&mut toml::Table)) {
+        let path = self.path("data/config/config.toml");
+        let mut config = fs::read_to_string(&path).unwrap().parse().unwrap();
+        edit(&mut config);
+        fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
+    }
+
+    fn start(&self, flags: &[&str]) -> Process {
+        let mut start = self.command();
+        start.args([
+            "start",
+            "--data-dir",
+            "data",
+            "--genesis",
+            "genesis.json",
+            "--chainid",
+            "dev",
+            "--skip-genesis-sig-verification",
+        ]);
+        start.args(flags);
+        Process::start(start, &self.path("log"))
+    }
+
+    fn get(&self, path: &str) -> Option<Value> {
+        serde_json::from_str::<Value>(&http::get(self.rpc, path).ok()?.body)
+            .ok()?
+            .get("result")
+            .cloned()
+    }
+
+    /// Waits for at least this height, and returns the one that there is.
+    fn wait_height(&self, height: i64) -> i64 {
+        let now =
+            || self.get("/status")?["sync_info"]["latest_block_height"].as_str()?.parse().ok();
+        wait::some(PATIENCE, || tail(&self.path("log"), 20), || now().filter(|now| *now >= height))
+    }
+}
+
+/// The node makes blocks with its own key. Then that is split, and signs 50 more, of which the leader sees only half.
+#[test]
+#[ignore = "needs Go; scripts/nodes runs it"]
+fn shares_make_blocks_while_the_leader_dies() {
+    let node = Gnoland::new();
+    let mut own = node.start(&["--lazy"]);
+    node.wait_height(3);
+    own.terminate();
+
+    let address = match std::env::var("COSIGNER_NODE_TRANSPORT").as_deref() {
+        Ok("unix") => format!("unix://{}", node.path("privval.sock").display()),
+        _ => format!("tcp://127.0.0.1:{}", ports::free()),
+    };
+    let (key, state) = (
+        node.path("data/secrets/priv_validator_key.json"),
+        node.path("data/secrets/priv_validator_state.json"),
+    );
+    let begin = vec!["--state-file".to_owned(), state.display().to_string()];
+    let shape = Shape { chain: "dev", begin, ..Shape::new(2, 3) }.key_file(key.clone());
+    let mut cluster = Cluster::new(shape.validator_of_all(&address).give_up_after("never"));
+    fs::remove_file(key).unwrap();
+    let signers = told(cluster.home(2), &["peer-id", "--format", "hex"], "");
+    node.edit(|config| {
+        let listener = &mut config["consensus"]["priv_validator"]["tmkms_listener"];
+        listener["listen_addr"] = address.clone().into();
+        listener["chain_id"] = "dev".into();
+        if address.starts_with("tcp") {
+            listener["allowed_kms_pubkeys"] = vec![signers.trim()].into();
+        }
+    });
+    cluster.start_all();
+    let _running = node.start(&[]);
+    let first = node.wait_height(3) + 1;
+    node.wait_height(first + 25);
+    cluster.kill(cluster.wait_leader());
+    let last = node.wait_height(first + 51) - 1;
+    let round = |height| {
+        node.get(&format!("/commit?height={height}")).unwrap()["signed_header"]["commit"]["precommits"][0]["round"].clone()
+    };
+    let late = (first..=last).filter(|height| round(*height) != "0").count();
+    println!("gno-{VERSION}: {} blocks, {late} after round 0", last - first + 1);
+    assert!(late <= 1, "only the connection of the leader may have died");
+}

@@ -1,0 +1,675 @@
+//! The borders of this code base, checked: which module may use which, and that every invariant
+//! has its rows, with code and tests that exist.
+//!
+//! The table here is the architecture document; docs/design.md prints the same one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Write as _;
+use std::fs;
+use std::path::PathBuf;
+use std::process::Command;
+
+use crate::code::{root, rust_code};
+
+/// A module of a crate, in the order in which they stand on each other.
+struct Module {
+    name: &'static str,
+    holds: &'static str,
+    /// The modules that it uses, all of them above it.
+    uses: &'static [&'static str],
+}
+
+/// `core/src/`.
+const CORE: [Module; 15] = [
+    Module {
+        name: "types",
+        holds: "chain id, height, round, step and their order, members, threshold (2t ≤ n cannot be made), incarnation",
+        uses: &[],
+    },
+    Module {
+        name: "access",
+        holds: "who may use what is secret: its owner, root, and a group of this process with nobody else in it",
+        uses: &[],
+    },
+    Module {
+        name: "fs",
+        holds: "files that are there whole or not at all, also after a crash",
+        uses: &["types"],
+    },
+    Module {
+        name: "privval",
+        holds: "a validator's messages ↔ checked fields, canonical sign bytes, raw bytes that can be no vote",
+        uses: &["types"],
+    },
+    Module {
+        name: "frost",
+        holds: "RFC 9591 for Ed25519, pure: nonces, shares, aggregate; dealing, in any group",
+        uses: &["types"],
+    },
+    Module {
+        name: "bls",
+        holds: "a share of a BLS12-381 signature, and their sum; pure",
+        uses: &["types", "frost"],
+    },
+    Module {
+        name: "key_share",
+        holds: "a share of a key of either kind: splitting, putting together",
+        uses: &["types", "frost", "bls"],
+    },
+    Module {
+        name: "watermark",
+        holds: "the double-sign rule, pure; the two-slot file; the boot record",
+        uses: &["access", "fs", "types", "privval"],
+    },
+    Module {
+        name: "protocol",
+        holds: "what a coordinator asks of a member, and the answers",
+        uses: &["types", "privval", "frost", "bls", "watermark"],
+    },
+    Module {
+        name: "key",
+        holds: "a chain's key as one member holds it",
+        uses: &["types", "privval", "frost", "bls", "key_share"],
+    },
+    Module {
+        name: "verified",
+        holds: "signatures that have verified",
+        uses: &["types", "privval", "frost", "key"],
+    },
+    Module {
+        name: "approvals",
+        holds: "approvals for a whole key, and the receipt that a complete set of them makes",
+        uses: &["types", "privval", "protocol"],
+    },
+    Module {
+        name: "state_current",
+        holds: "the receipt that a disk is current, and the decisions that give it",
+        uses: &["types", "watermark", "key"],
+    },
+    Module {
+        name: "participant",
+        holds: "a member's side of a signature: nonces, the rule, shares that wait for their write",
+        uses: &[
+            "types",
+            "privval",
+            "frost",
+            "bls",
+            "watermark",
+            "protocol",
+            "key",
+            "verified",
+            "approvals",
+            "state_current",
+        ],
+    },
+    Module {
+        name: "recovery",
+        holds: "state recovery: whose answers a member needs, and what it adopts",
+        uses: &["types", "watermark", "protocol", "state_current", "participant"],
+    },
+];
+
+/// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
+const PROGRAM: [Module; 22] = [
+    Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
+    Module {
+        name: "privval",
+        holds: "the transports of a validator's messages: framing, SecretConnection, noise",
+        uses: &[],
+    },
+    Module { name: "watermark", holds: "state files of other programs, in and out", uses: &[] },
+    Module {
+        name: "store",
+        holds: "sled, and writes that are durable when they return",
+        uses: &[],
+    },
+    Module {
+        name: "keystore",
+        holds: "identity and shares at rest, sealed to their member list, encrypted or in clear",
+        uses: &["store"],
+    },
+    Module {
+        name: "raft",
+        holds: "openraft: log, state machine, network, leadership as others see it",
+        uses: &["store"],
+    },
+    Module {
+        name: "protocol",
+        holds: "all that cosigners say to each other, incarnations signed by their members, misbehaviour; no sockets",
+        uses: &[],
+    },
+    Module {
+        name: "peer",
+        holds: "links between cosigners: pinned TLS, messages as bytes, Raft's channels",
+        uses: &["backoff", "protocol"],
+    },
+    Module {
+        name: "custody",
+        holds: "shares made by members that run: of a new key, of one that another program has split, or new ones of a key that signs meanwhile",
+        uses: &[],
+    },
+    Module {
+        name: "backend",
+        holds: "whole keys: file, PKCS#11, AWS KMS; the receipt of a key in no chain",
+        uses: &["backoff"],
+    },
+    Module {
+        name: "signing",
+        holds: "requests, coordinator, and the messages of a state recovery: all of a signature but what needs sockets, disks or clocks",
+        uses: &["backoff", "raft", "protocol", "backend"],
+    },
+    Module {
+        name: "validator",
+        holds: "one connection to one validator: dial, handshake, answer in order, redial",
+        uses: &["protocol", "signing"],
+    },
+    Module {
+        name: "service",
+        holds: "signatures over gRPC with keys that are in no chain: callers, keys' threads, connections",
+        uses: &["protocol", "peer", "backend"],
+    },
+    Module {
+        name: "history",
+        holds: "the newest votes, and why one was late or missing, from what all members remember",
+        uses: &["signing"],
+    },
+    Module {
+        name: "ops",
+        holds: "findings, and what shows them: the live page, health, status, metrics, log lines; the comparison with blocks",
+        uses: &["signing", "history"],
+    },
+    Module {
+        name: "localnet",
+        holds: "a cluster and a small validator on this machine, to try them out",
+        uses: &["ops"],
+    },
+    Module {
+        name: "conformance",
+        holds: "a validator's node that asks any signer for what it must sign, and for what it must not",
+        uses: &["localnet"],
+    },
+    Module {
+        name: "config",
+        holds: "cosigner.toml and cluster.toml: text, and the checked settings in it",
+        uses: &["backend", "validator", "service"],
+    },
+    Module {
+        name: "home",
+        holds: "a home: its paths, modes and lock; opening all of it; its shares while they are renewed",
+        uses: &["store", "keystore", "protocol", "custody", "backend", "service", "config"],
+    },
+    Module {
+        name: "node",
+        holds: "joins sockets, files, clocks and threads; decides nothing about signing",
+        uses: &[
+            "store",
+            "raft",
+            "protocol",
+            "peer",
+            "custody",
+            "backend",
+            "signing",
+            "history",
+            "validator",
+            "service",
+            "ops",
+            "config",
+            "home",
+        ],
+    },
+    Module {
+        name: "doctor",
+        holds: "what is unfit about a machine, a disk, a cluster or a chain's watermark; changes nothing",
+        uses: &["protocol", "peer", "ops", "config"],
+    },
+    Module {
+        name: "cli",
+        holds: "the commands, a file each",
+        uses: &[
+            "store",
+            "keystore",
+            "raft",
+            "protocol",
+            "custody",
+            "backend",
+            "validator",
+            "service",
+            "ops",
+            "localnet",
+            "conformance",
+            "config",
+            "home",
+            "node",
+            "doctor",
+            "history",
+        ],
+    },
+];
+
+const CRATES: [(&str, &[Module]); 2] = [("core/src/", &CORE), ("src/", &PROGRAM)];
+
+/// The core, and what the program passes on of it under its own name.
+const PASSED_ON: [&str; 8] =
+    ["types", "access", "fs", "privval", "frost", "bls", "key_share", "watermark"];
+
+/// What the core must not need, not even through another package.
+const NOT_IN_THE_CORE: [&str; 8] =
+    ["tokio", "mio", "socket2", "tonic", "openraft", "sled", "rustls", "aws-config"];
+
+/// Modules that are given time and messages, and never take them.
+const WITHOUT_IO: [&str; 11] = [
+    "types",
+    "frost",
+    "protocol",
+    "key",
+    "verified",
+    "approvals",
+    "state_current",
+    "participant",
+    "recovery",
+    "custody",
+    "signing",
+];
+const IO: [&str; 6] =
+    ["tokio", "std::fs", "std::net", "std::thread", "Instant::now", "SystemTime::now"];
+
+const BANNED: [&str; 3] = ["TODO", "FIXME", "dbg!"];
+
+/// One file of `src/`, without tests.
+struct Source {
+    path: String,
+    text: String,
+}
+
+/// Has the modules, and the invariants with promise and code.
+const DESIGN: &str = "docs/design.md";
+
+/// Has the invariants with tests and guards.
+const TESTS: &str = "tests/invariants.md";
+
+fn page(name: &str) -> String {
+    fs::read_to_string(root().join(name)).unwrap()
+}
+
+/// Every file that the product is made of: what `lib.rs` and its modules declare outside tests.
+fn sources() -> Vec<Source> {
+    let mut sources = Vec::new();
+    let mut waiting =
+        Vec::from(["src/lib.rs", "src/main.rs", "core/src/lib.rs"].map(PathBuf::from));
+    while let Some(path) = waiting.pop() {
+        let text = fs::read_to_string(root().join(&path)).unwrap();
+        let text = without_tests(&text);
+        let directory = match path.file_stem().unwrap().to_str().unwrap() {
+            "lib" | "main" => path.parent().unwrap().to_owned(),
+            stem => path.with_file_name(stem),
+        };
+        for line in text.lines() {
+            let visible = line.strip_prefix("pub").and_then(|rest| rest.split_once(' '));
+            let declared = visible.map_or(line, |(_, rest)| rest).strip_prefix("mod ");
+            // Generated code is declared with braces.
+            if let Some(name) = declared.and_then(|rest| rest.strip_suffix(';')) {
+                waiting.push(directory.join(format!("{name}.rs")));
+            }
+        }
+        sources.push(Source { path: path.to_str().unwrap().to_owned(), text });
+    }
+    assert!(sources.len() > 50, "the walk over src/ lost its way");
+    sources
+}
+
+/// Takes out what `#[cfg(test)]` stands over. Relies on rustfmt: an item ends where its indentation
+/// comes back.
+fn without_tests(text: &str) -> String {
+    let mut kept = String::new();
+    let mut lines = text.lines();
+    while let Some(line) = lines.next() {
+        if line.trim() != "#[cfg(test)]" {
+            kept.push_str(line);
+            kept.push('\n');
+            continue;
+        }
+        let indent = &line[..line.len() - line.trim_start().len()];
+        let ends = [format!("{indent}}}"), format!("{indent}}};"), format!("{indent}];")];
+        let mut item = lines.next().unwrap();
+        while item.trim_start().starts_with("#[") {
+            item = lines.next().unwrap();
+        }
+        if !item.ends_with(';') && !item.ends_with('}') {
+            lines.by_ref().find(|line| ends.iter().any(|end| end == line)).unwrap();
+        }
+    }
+    kept
+}
+
+/// Code without lines that are comments.
+fn without_comments(text: &str) -> String {
+    let code = text.lines().filter(|line| !line.trim_start().starts_with("//"));
+    code.flat_map(|line| [line, "\n"]).collect()
+}
+
+/// `src/peer/wire.rs` is in module `peer`; `lib.rs` and `main.rs` are in none.
+fn module_of(path: &str) -> Option<&str> {
+    let name = path.split_once("src/")?.1.split(['/', '.']).next()?;
+    (name != "lib" && name != "main").then_some(name)
+}
+
+/// The names that follow `crate::`, also in `crate::{a, b::{c, d}}`.
+fn modules_used(code: &str) -> BTreeSet<String> {
+    let name = |text: &str| -> String {
+        text.trim_start().chars().take_while(|c| c.is_ascii_alphanumeric() || *c == '_').collect()
+    };
+    let mut used = BTreeSet::new();
+    for (_, rest) in
+        code.match_indices("crate::").map(|(at, found)| (at, &code[at + found.len()..]))
+    {
+        let Some(group) = rest.strip_prefix('{') else {
+            used.insert(name(rest));
+            continue;
+        };
+        let (mut depth, mut start) = (0, 0);
+        for (at, c) in group.char_indices() {
+            match c {
+                '{' => depth += 1,
+                '}' if depth > 0 => depth -= 1,
+                ',' if depth == 0 => {
+                    used.insert(name(&group[start..at]));
+                    start = at + 1;
+                }
+                '}' => {
+                    used.insert(name(&group[start..at]));
+                    break;
+                }
+                _ => {}
+            }
+        }
+    }
+    used.remove("");
+    used
+}
+
+/// Module → modules used → a file that does so.
+fn edges(directory: &str) -> BTreeMap<String, BTreeMap<String, String>> {
+    let mut edges: BTreeMap<String, BTreeMap<String, String>> = BTreeMap::new();
+    for source in sources().into_iter().filter(|it| it.path.starts_with(directory)) {
+        let Some(module) = module_of(&source.path) else { continue };
+        for used in modules_used(&without_comments(&source.text)) {
+            if used != module && !(directory == "src/" && PASSED_ON.contains(&used.as_str())) {
+                edges.entry(module.to_owned()).or_default().insert(used, source.path.clone());
+            }
+        }
+    }
+    edges
+}
+
+#[test]
+fn every_module_is_in_the_table_and_uses_only_modules_above_it() {
+    for (directory, modules) in CRATES {
+        let lib = page(&format!("{directory}lib.rs"));
+        let declared =
+            lib.lines().filter_map(|line| line.strip_prefix("pub mod ")?.strip_suffix(';'));
+        let listed: BTreeSet<&str> = modules.iter().map(|module| module.name).collect();
+        assert_eq!(declared.collect::<BTreeSet<&str>>(), listed);
+        let mut above = BTreeSet::new();
+        for Module { name, uses, .. } in modules {
+            for used in *uses {
+                assert!(
+                    above.contains(used),
+                    "{name} may not use {used}: it does not stand above it"
+                );
+            }
+            above.insert(name);
+        }
+    }
+}
+
+#[test]
+fn modules_use_what_the_table_says_and_nothing_else() {
+    let mut wrong = String::new();
+    for (directory, modules) in CRATES {
+        let found = edges(directory);
+        for Module { name, uses, .. } in modules {
+            let found = found.get(*name).cloned().unwrap_or_default();
+            for (used, file) in found.iter().filter(|(used, _)| !uses.contains(&used.as_str())) {
+                let _ =
+                    writeln!(wrong, "{file}: {name} uses {used}, which the table does not allow");
+            }
+            for used in uses.iter().filter(|used| !found.contains_key(**used)) {
+                let _ = writeln!(wrong, "the table says that {name} uses {used}, and it does not");
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{wrong}");
+}
+
+#[test]
+fn the_core_needs_no_runtime_socket_or_database_and_has_no_features() {
+    let tree = ["tree", "--locked", "--offline", "--package", "cosigner-core", "--prefix", "none"];
+    let tree = Command::new(env!("CARGO")).args(tree).current_dir(root()).output().unwrap();
+    let tree = String::from_utf8(tree.stdout).unwrap();
+    let packages: BTreeSet<&str> = tree.lines().filter_map(|line| line.split(' ').next()).collect();
+    assert!(packages.contains("curve25519-dalek"), "{tree}");
+    assert_eq!(NOT_IN_THE_CORE.iter().find(|name| packages.contains(**name)), None);
+    assert!(!page("core/Cargo.toml").contains("[features]"), "a feature could open a receipt");
+}
+
+#[test]
+fn the_front_page_of_the_core_names_each_of_its_guards_with_the_file() {
+    let sources = sources();
+    let core: BTreeSet<&str> =
+        sources.iter().filter_map(|source| source.path.strip_prefix("core/src/")).collect();
+    // Rows of the tables: files, what they decide, guards.
+    let front = page("core/README.md");
+    let quoted =
+        |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect::<Vec<_>>();
+    let row = |line: &str| match line.split('|').collect::<Vec<_>>()[..] {
+        ["", files, _, guards, ""] => Some((quoted(files), quoted(guards))),
+        _ => None,
+    };
+    let (_, tables) = front.split_once("\n## Read first").unwrap();
+    let rows: Vec<_> = tables.lines().filter_map(row).collect();
+    let guards = crate::guards::guards();
+    for guard in &guards {
+        let Some(file) = guard.file.strip_prefix("core/src/") else { continue };
+        let is_named = rows.iter().any(|(files, guards)| {
+            files.iter().any(|it| it == file) && guards.contains(&guard.name)
+        });
+        assert!(is_named, "core/README.md has no row with {file} and {}", guard.name);
+    }
+    for (files, named) in &rows {
+        assert_eq!(files.iter().find(|file| !core.contains(file.as_str())), None);
+        assert_eq!(named.iter().find(|name| !guards.iter().any(|it| it.name == **name)), None);
+    }
+}
+
+/// `super::` leads out of a module only from its own file, where `crate::` says so better.
+#[test]
+fn super_stays_inside_its_module() {
+    for source in sources() {
+        let depth = source.path.trim_start_matches("core/").matches('/').count();
+        let escape = "super::".repeat(depth);
+        let code = without_comments(&source.text);
+        assert!(
+            !code.contains(&escape),
+            "{}: {escape} leaves its module, write crate::",
+            source.path
+        );
+    }
+}
+
+#[test]
+fn modules_that_decide_read_no_clock_and_open_nothing() {
+    for source in sources() {
+        if module_of(&source.path).is_some_and(|module| WITHOUT_IO.contains(&module)) {
+            let code = without_comments(&source.text);
+            for word in IO {
+                assert!(
+                    !code.contains(word),
+                    "{}: {word} has no place in this module",
+                    source.path
+                );
+            }
+        }
+    }
+}
+
+#[test]
+fn the_design_page_shows_the_same_modules() {
+    for (_, modules) in CRATES {
+        let mut table = String::from("| module | holds | uses |\n|---|---|---|\n");
+        for Module { name, holds, uses } in modules {
+            let uses = if uses.is_empty() { "–".to_owned() } else { uses.join(", ") };
+            let _ = writeln!(table, "| `{name}` | {holds} | {uses} |");
+        }
+        assert!(
+            page(DESIGN).contains(&table),
+            "{DESIGN} does not have this table; paste it:\n\n{table}"
+        );
+    }
+}
+
+/// What the two pages say of one invariant.
+struct Invariant {
+    code: Vec<String>,
+    tests: Vec<String>,
+}
+
+/// Rows of a page that begin with `| I1 |`: their number, and their other two cells.
+fn rows(name: &str) -> BTreeMap<String, [String; 2]> {
+    let mut rows = BTreeMap::new();
+    for line in page(name).lines() {
+        let cells: Vec<&str> = line.split('|').map(str::trim).collect();
+        if let ["", tag, second, third, ""] = cells[..]
+            && tags(tag).len() == 1
+        {
+            let row = [second.to_owned(), third.to_owned()];
+            assert!(rows.insert(tag.to_owned(), row).is_none(), "{name} has two rows of {tag}");
+        }
+    }
+    rows
+}
+
+fn invariants() -> BTreeMap<String, Invariant> {
+    let quoted = |cell: &str| cell.split('`').skip(1).step_by(2).map(str::to_owned).collect();
+    let (design, tested) = (rows(DESIGN), rows(TESTS));
+    assert!(design.keys().eq(tested.keys()), "{DESIGN} and {TESTS} have different invariants");
+    let both = design.into_iter().zip(tested.into_values());
+    both.map(|((tag, [_, code]), [tests, _])| {
+        (tag, Invariant { code: quoted(&code), tests: quoted(&tests) })
+    })
+    .collect()
+}
+
+/// `I1` to `I8` as words of their own.
+fn tags(text: &str) -> BTreeSet<String> {
+    let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
+    let is_tag = |word: &&str| matches!(word.as_bytes(), [b'I', b'1'..=b'8']);
+    words.filter(is_tag).map(str::to_owned).collect()
+}
+
+#[test]
+fn every_tag_in_a_comment_has_its_row() {
+    let rows = invariants();
+    for source in sources() {
+        let comments = source.text.lines().filter_map(|line| line.split_once("//"));
+        for tag in comments.flat_map(|(_, comment)| tags(comment)) {
+            assert!(rows.contains_key(&tag), "{}: {DESIGN} has no row of {tag}", source.path);
+        }
+    }
+}
+
+#[test]
+fn every_invariant_names_code_and_tests_that_exist() {
+    let code = rust_code(&["src", "core/src", "tests"]);
+    let rows = invariants();
+    assert!(!rows.is_empty(), "{DESIGN} has no table of invariants");
+    for (tag, row) in rows {
+        assert!(!row.code.is_empty() && !row.tests.is_empty(), "{tag}: code or tests are missing");
+        for file in &row.code {
+            let text = code.get(file).unwrap_or_else(|| panic!("{tag}: there is no {file}"));
+            assert!(tags(text).contains(&tag), "{tag}: {file} does not speak of it");
+        }
+        for test in &row.tests {
+            let exists = if test.ends_with(".rs") {
+                // Code that must not compile.
+                code.get(test).is_some_and(|text| text.contains("```compile_fail"))
+            } else {
+                code.values().any(|text| text.contains(&format!("fn {test}(")))
+            };
+            assert!(exists, "{tag}: there is no test {test}");
+        }
+    }
+}
+
+/// The type of an inherent `impl`, at the beginning of a line.
+fn type_of_impl(line: &str) -> Option<&str> {
+    let mut rest = line.strip_prefix("impl")?;
+    if rest.starts_with('<') {
+        rest = rest.split_once("> ")?.1;
+    }
+    let head = rest.trim_start().split([' ', '<', '{']).next()?;
+    (!line.contains(" for ")).then(|| head.rsplit("::").next()).flatten()
+}
+
+/// Whoever looks for what a type can do finds it where the type is, and not in ten places.
+#[test]
+fn the_methods_of_a_type_are_in_its_file_or_in_the_folder_of_that_file() {
+    let sources = sources();
+    let texts: BTreeMap<&str, &str> =
+        sources.iter().map(|it| (it.path.as_str(), it.text.as_str())).collect();
+    let mut wrong = String::new();
+    for (path, text) in &texts {
+        let folder = path.rsplit_once('/').map(|(folder, _)| format!("{folder}.rs"));
+        let parent = folder.as_deref().and_then(|folder| texts.get(folder)).copied();
+        for name in text.lines().filter_map(type_of_impl) {
+            let has = |text: &str| {
+                ["struct", "enum"].iter().any(|kind| {
+                    text.lines().any(|line| {
+                        let rest = line.split_once(&format!("{kind} {name}")).map(|(_, rest)| rest);
+                        rest.is_some_and(|rest| !rest.starts_with(|c: char| c.is_alphanumeric()))
+                    })
+                })
+            };
+            let inner = format!("{}/", path.trim_end_matches(".rs"));
+            let mut children = texts.iter().filter(|(path, _)| path.starts_with(&inner));
+            if !has(text) && !parent.is_some_and(has) && !children.any(|(_, text)| has(text)) {
+                let _ = writeln!(wrong, "{path}: methods of {name}, which is elsewhere");
+            }
+        }
+    }
+    assert!(wrong.is_empty(), "\n{wrong}");
+}
+
+#[test]
+fn nothing_is_left_for_later() {
+    for (path, text) in rust_code(&["src", "core/src", "tests"]) {
+        if path == "tests/project/architecture.rs" {
+            continue;
+        }
+        for word in BANNED {
+            assert!(!text.contains(word), "{path}: {word}");
+        }
+    }
+}
+
+#[test]
+fn unsafe_code_is_forbidden() {
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).unwrap();
+    let manifest: toml::Table = toml::from_str(&manifest).unwrap();
+    assert_eq!(manifest["workspace"]["lints"]["rust"]["unsafe_code"].as_str(), Some("forbid"));
+}
+
+#[test]
+fn the_scan_sees_what_it_is_meant_to_see() {
+    let code =
+        "use crate::a::{b, c};\nuse crate::{\n    d::{e, f},\n    g,\n};\nlet x = crate::h::i();";
+    let used: Vec<String> = modules_used(code).into_iter().collect();
+    assert_eq!(used, ["a", "d", "g", "h"]);
+    let text = "a\n#[cfg(test)]\nmod x;\nb\n    #[cfg(test)]\n    #[rustfmt::skip]\n    fn c() {\n        d\n    }\ne\n#[cfg(test)]\nmod tests {\n    f\n}\n";
+    assert_eq!(without_tests(text), "a\nb\ne\n");
+    assert_eq!(module_of("src/peer/wire/decode.rs"), Some("peer"));
+    assert_eq!(module_of("src/lib.rs"), None);
+    assert_eq!(
+        tags("I1 and I9, xI2, I3: (I4)").into_iter().collect::<Vec<_>>(),
+        ["I1", "I3", "I4"]
+    );
+}

@@ -1,0 +1,30 @@
+//! No test is left out silently.
+
+use crate::code::rust_code;
+
+/// The directories that Cargo builds as test binaries, and their shared helpers.
+const TEST_DIRECTORIES: [&str; 5] =
+    ["tests/counts", "tests/processes", "tests/project", "tests/simulation", "tests/support"];
+
+/// Cargo ignores a file that no `mod` line declares.
+#[test]
+fn every_test_file_is_compiled() {
+    let code = rust_code(&TEST_DIRECTORIES);
+    for path in code.keys() {
+        let (directory, file) = path.rsplit_once('/').unwrap();
+        let name = file.trim_end_matches(".rs");
+        if ["main", "mod"].contains(&name) {
+            continue;
+        }
+
+        let parents = [".rs", "/main.rs", "/mod.rs"].map(|end| format!("{directory}{end}"));
+        let parent = parents.iter().find_map(|parent| code.get(parent)).map(String::as_str);
+        // A topic of the process tests is an inline module of their `main.rs`.
+        let topic = || {
+            let head = format!("mod {} {{", directory.strip_prefix("tests/processes/")?);
+            code["tests/processes/main.rs"].split_once(&head)?.1.split('}').next()
+        };
+        let declarations = parent.or_else(topic).unwrap_or_default();
+        assert!(declarations.contains(&format!("mod {name};")), "{path} needs a `mod {name};`");
+    }
+}

@@ -1,0 +1,18 @@
+//! The project's own files, held against each other: modules, guards, pages.
+
+#![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
+#![allow(clippy::string_slice)]
+#![allow(unreachable_pub, reason = "nothing outside uses this crate")]
+
+mod architecture;
+#[path = "../support/code.rs"]
+mod code;
+mod commands_page;
+mod guards;
+mod layout;
+mod links;
+mod model_conditions;
+mod monitoring_files;
+mod offered;
+mod security_page;
+mod settings_page;

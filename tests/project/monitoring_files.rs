@@ -1,0 +1,78 @@
+//! `deploy/monitoring` against the program's metrics and the page about alerts. `tests/processes/ops/monitoring.rs` has a real
+//! Prometheus read both files.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use cosigner::ops::descriptions;
+use serde_json::Value;
+
+use crate::code::root;
+
+const ALERTS: &str = "deploy/monitoring/alerts.yml";
+const PAGE: &str = "docs/alerts.md";
+
+fn text(path: &str) -> String {
+    fs::read_to_string(root().join(path)).unwrap()
+}
+
+#[test]
+fn the_dashboard_and_the_alerts_name_metrics_that_are_exported() {
+    let known: BTreeSet<&str> =
+        descriptions().map(|it| it.name.trim_start_matches("cosigner_")).collect();
+    let is_name = |c: char| c.is_ascii_lowercase() || c == '_';
+    for path in [ALERTS, "deploy/monitoring/dashboard.json"] {
+        let text = text(path);
+        let words = text.split(|c| !is_name(c)).filter_map(|word| word.strip_prefix("cosigner_"));
+        for name in words {
+            let base = ["_total", "_bucket"].iter().find_map(|end| name.strip_suffix(end));
+            assert!(known.contains(base.unwrap_or(name)), "{path}: no metric is cosigner_{name}");
+        }
+    }
+}
+
+#[test]
+fn panels_of_the_dashboard_have_places_of_their_own() {
+    let dashboard: Value = serde_json::from_str(&text("deploy/monitoring/dashboard.json")).unwrap();
+    let (mut taken, mut ids) = (BTreeSet::new(), BTreeSet::new());
+    for panel in dashboard["panels"].as_array().unwrap() {
+        let [x, y, w, h] = ["x", "y", "w", "h"].map(|it| panel["gridPos"][it].as_u64().unwrap());
+        let title = &panel["title"];
+        assert!(x + w <= 24 && ids.insert(panel["id"].as_u64().unwrap()), "{title}");
+        for place in (x..x + w).flat_map(|x| (y..y + h).map(move |y| (x, y))) {
+            assert!(taken.insert(place), "{title} covers another panel");
+        }
+    }
+}
+
+/// The name, the command and the section of each alert, as its rule has them.
+fn alerts() -> Vec<[String; 3]> {
+    let text = text(ALERTS);
+    let rules = text.split("- alert: ").skip(1);
+    let of = |rule: &str| {
+        let value = |key: &str| {
+            let found = rule.lines().find_map(|line| line.trim_start().strip_prefix(key));
+            found.unwrap_or_else(|| panic!("no {key} in {rule}")).to_owned()
+        };
+        [rule.lines().next().unwrap().to_owned(), value("command: "), value("runbook: ")]
+    };
+    rules.map(of).collect()
+}
+
+#[test]
+fn each_alert_has_a_section_that_begins_with_its_command() {
+    let page = text(PAGE);
+    let sections: Vec<&str> = page.split("\n### ").skip(1).collect();
+    let alerts = alerts();
+    for [name, command, runbook] in &alerts {
+        assert_eq!(*runbook, format!("{PAGE}#{}", name.to_lowercase()));
+        let of_it = |it: &&&str| it.lines().next() == Some(name);
+        let section = sections.iter().find(of_it).unwrap_or_else(|| panic!("{PAGE} lacks {name}"));
+        let mut lines = section.lines().skip(1);
+        let first = lines.find(|line| !line.is_empty() && !line.starts_with("<!--"));
+        assert_eq!((first, lines.next()), (Some("```sh"), Some(command.as_str())), "{name}");
+    }
+    let named: BTreeSet<&str> = alerts.iter().map(|[name, ..]| name.as_str()).collect();
+    let described = sections.iter().filter_map(|section| section.lines().next()).collect();
+    assert_eq!(named, described);
+}

@@ -29,6 +29,7 @@ pub mod lone;
 pub mod ministack;
 pub mod ports;
 pub mod process;
+pub mod refusal;
 pub mod rng;
 pub mod rpc;
 pub mod second_chain;

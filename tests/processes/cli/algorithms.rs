@@ -8,6 +8,7 @@ use std::time::Duration;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
 use crate::support::node::content;
+use crate::support::refusal::assert_refused;
 use crate::support::{key, wait};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
@@ -16,9 +17,6 @@ use cosigner::types::{Algorithm, ChainId, Signature, Verifier};
 use serde_json::Value;
 
 const PATIENCE: Duration = Duration::from_secs(20);
-
-/// Longest for which one vote is asked for that is not to be signed.
-const ONE_VOTE: Duration = Duration::from_secs(1);
 
 fn run(args: &[&str]) -> Output {
     command().args(args).output().unwrap()
@@ -177,8 +175,7 @@ fn a_node_whose_key_file_comes_late_signs_without_a_restart_and_alone_of_all_tha
     cluster.start(1);
     wait::some(PATIENCE, || "key_unavailable".into(), || unavailable(&cluster));
     let ask = |height| Ask::new(Kind::Prevote, height, [7; 32]);
-    let ending = asker.ask(&ask(1), ONE_VOTE);
-    assert!(!matches!(ending, Ending::Signed(_)), "{ending:?}");
+    assert_refused(&cluster, &mut asker, &ask(1));
     fs::rename(&away, &file).unwrap();
     cluster.wait_ready(1);
     let ending = asker.ask(&ask(2), PATIENCE);

@@ -1,7 +1,5 @@
 //! `cosigner explain`: why a vote was signed, refused or missed, from what all members remember.
 
-use std::time::Duration;
-
 use serde_json::Value;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
@@ -35,7 +33,10 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
         }
     }
     let conflict = asker.ask(&Ask::new(Kind::Precommit, 6, [2; 32]), TIMEOUT);
-    assert!(!matches!(conflict, Ending::Signed(_)), "{conflict:?}");
+    assert!(
+        matches!(&conflict, Ending::Refused(text) if text.contains("conflicting data")),
+        "{conflict:?}"
+    );
 
     // Events are kept a moment after the answer.
     let told = |place: &str| -> Value {

@@ -15,6 +15,7 @@ use std::time::Duration;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, command};
 use crate::support::disk;
+use crate::support::refusal::is_refused;
 use crate::support::rng::Rng;
 use crate::support::wait::TIMEOUT;
 
@@ -69,11 +70,12 @@ impl Chain {
     }
 
     /// Asks for another block at the height that was signed last.
-    fn ask_in_conflict(&mut self) -> Result<(), String> {
-        match self.signed > 0 && self.signs(self.signed, 2) {
-            true => Err(format!("height {} of {} is signed twice", self.signed, self.id)),
-            false => Ok(()),
+    fn ask_in_conflict(&mut self, cluster: &Cluster) -> Result<(), String> {
+        let ask = Ask::new(Kind::Precommit, self.signed, [2; 32]);
+        if self.signed == 0 || is_refused(cluster, &mut self.asker, &ask) {
+            return Ok(());
         }
+        Err(format!("height {} of {} is signed twice", self.signed, self.id))
     }
 
     /// Asks for the next height; 1 if it is signed.

@@ -13,14 +13,12 @@ use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cli::told;
 use crate::support::cluster::{CHAIN, Cluster, Shape, command, own_memory, trust_disk, typed};
 use crate::support::holders::{admit, all_reshare, join, leave, without_reload};
+use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, gave, key, wait};
 use cosigner::keystore::Keystore;
 use cosigner::types::{ChainId, Height, KeyId, MemberId, PublicKey, UnixMillis};
 use cosigner::watermark::{self, Record, WatermarkFile};
-
-/// A vote that could be signed is signed by then.
-const REFUSED_WITHIN: Duration = Duration::from_secs(4);
 
 /// A cluster that runs, with a validator that all members dial.
 fn started(shape: Shape) -> (Cluster, Asker) {
@@ -44,10 +42,8 @@ fn signs(asker: &mut Asker, height: i64, block: u8) {
 }
 
 #[track_caller]
-fn refuses(asker: &mut Asker, height: i64, block: u8) {
-    let ending = ask(asker, height, block, REFUSED_WITHIN);
-    let is_signed = matches!(ending, Ending::Signed(_) | Ending::Invalid(_));
-    assert!(!is_signed, "height {height}: {ending:?}");
+fn refuses(cluster: &Cluster, asker: &mut Asker, height: i64, block: u8) {
+    assert_refused(cluster, asker, &Ask::new(Kind::Precommit, height, [block; 32]));
 }
 
 /// A `state` command on a home: its exit code, and all that it says.
@@ -144,7 +140,7 @@ fn former_shares_never_sign_beside_the_present_ones_of_a_member_that_was_not_sta
     // Whoever is asked must not sign another block than the others have.
     cluster.kill(2);
     cluster.kill(new);
-    refuses(&mut asker, 20, 1);
+    refuses(&cluster, &mut asker, 20, 1);
     cluster.kill(1);
     cluster.kill(3);
     cluster.add_validator_at(&[new], &asker.address());
@@ -166,7 +162,7 @@ fn who_joins_or_comes_back_with_an_older_disk_keeps_to_the_ceiling() {
     }
     start(&mut cluster, &[1, 2, 3]);
     signs(&mut asker, 100, 1);
-    refuses(&mut asker, 101, 1);
+    refuses(&cluster, &mut asker, 101, 1);
     cluster.terminate(1);
     disk::copy(&before, cluster.home(1));
     start(&mut cluster, &[1]);
@@ -179,7 +175,7 @@ fn who_joins_or_comes_back_with_an_older_disk_keeps_to_the_ceiling() {
     start(&mut cluster, &[new]);
     assert_eq!(ceiling(&cluster, new), 100);
     leave(&mut cluster, &[2]);
-    refuses(&mut asker, 101, 2);
+    refuses(&cluster, &mut asker, 101, 2);
 
     // On all members while all are stopped, and only then.
     let rest = stop_all(&mut cluster);
@@ -239,7 +235,7 @@ fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_this_boot_has_not_see
     );
     done(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "20"]);
     cluster.start(1);
-    refuses(&mut second, 10, 2);
+    refuses(&cluster, &mut second, 10, 2);
     signs(&mut second, 21, 1);
 }
 
@@ -275,7 +271,7 @@ fn an_older_disk_of_a_node_alone_is_older_for_a_chain_that_was_out_in_this_boot(
     done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "30"]);
     done(&cluster, 1, &["raise", "--chain-id", "other-1", "--height", "30"]);
     cluster.start(1);
-    refuses(&mut second, 20, 2);
+    refuses(&cluster, &mut second, 20, 2);
     signs(&mut second, 31, 1);
 }
 
@@ -324,7 +320,7 @@ fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() 
     cluster.start(1);
     cluster.wait_ready(1);
     for asker in [&mut first, &mut second] {
-        refuses(asker, 13, 2);
+        refuses(&cluster, asker, 13, 2);
         signs(asker, 21, 2);
     }
 }
@@ -349,7 +345,7 @@ fn a_node_alone_makes_no_watermark_anew_below_what_it_remembers() {
     is_refused(&["import", "--from", "cometbft", old_state.to_str().unwrap()]);
     done(&cluster, 1, &["init", "--height", "6"]);
     start(&mut cluster, &[1]);
-    refuses(&mut asker, 6, 2);
+    refuses(&cluster, &mut asker, 6, 2);
     signs(&mut asker, 7, 1);
 }
 
@@ -371,7 +367,7 @@ fn a_node_alone_knows_an_older_watermark_by_its_history_also_after_a_reboot() {
     assert!(code == Some(3) && said.contains("has signed at 6/0/3"), "{said}");
     done(&cluster, 1, &["raise", "--height", "6"]);
     start(&mut cluster, &[1]);
-    refuses(&mut asker, 6, 2);
+    refuses(&cluster, &mut asker, 6, 2);
     signs(&mut asker, 7, 1);
 
     // A test network that starts again is below the history, and no older disk.
@@ -483,7 +479,7 @@ fn a_disk_that_went_back_is_refused_wherever_it_starts_and_after_a_reboot_until_
     let (code, said) = said_to(&home, &next_boot, "", &["raise", "--height", "8"]);
     assert_eq!(code, Some(0), "{said}");
     start_in(&mut cluster, None, &next_boot);
-    refuses(&mut asker, 8, 2);
+    refuses(&cluster, &mut asker, 8, 2);
     signs(&mut asker, 9, 1);
 }
 
@@ -652,7 +648,7 @@ fn the_only_chain_of_a_node_alone_comes_back_only_with_what_was_signed_since() {
     }
     fs::write(&path, with).unwrap();
     cluster.start(1);
-    refuses(&mut asker, 4, 2);
+    refuses(&cluster, &mut asker, 4, 2);
     cluster.terminate(1);
     done(&cluster, 1, &["raise", "--height", "4"]);
     cluster.start(1);
@@ -900,8 +896,8 @@ fn the_operators_word_for_a_disk_does_not_come_back_with_an_image_of_it() {
     cluster.start(1);
     cluster.wait_fenced_for(1, &[2]);
     // Twice: a disk that is trusted waits 5 s for the others.
-    refuses(&mut asker, 20, 2);
-    refuses(&mut asker, 20, 2);
+    refuses(&cluster, &mut asker, 20, 2);
+    refuses(&cluster, &mut asker, 20, 2);
 }
 
 /// The word is given in a login shell, whose memory is elsewhere than the service's.
@@ -941,7 +937,7 @@ fn the_operators_word_for_a_disk_on_one_machine_ends_what_another_machine_knew_o
     start_on(&mut cluster, &first);
     // Member 3 may have the signature through Raft, so a refusal alone would show nothing.
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
-    refuses(&mut asker, 20, 2);
+    refuses(&cluster, &mut asker, 20, 2);
 }
 
 /// The image has missed so little that the writes of one command make up for it.
@@ -1016,8 +1012,7 @@ fn a_disk_that_is_known_to_be_old_does_not_answer_for_a_lost_one() {
     for _ in 0..2 {
         cluster.wait_fenced_for(1, &[3]);
         cluster.wait_fenced_for(3, &[1]);
-        let ending = asker.ask(&Ask::new(Kind::Precommit, 10, [2; 32]), REFUSED_WITHIN);
-        assert!(!matches!(ending, Ending::Signed(_)) && cluster.fenced(3).is_some(), "{ending:?}");
+        refuses(&cluster, &mut asker, 10, 2);
         cluster.terminate(1);
         cluster.reboot(1);
         cluster.start(1);
@@ -1079,7 +1074,7 @@ fn the_operators_word_for_a_disk_is_known_wherever_a_start_runs() {
     by_hand.env("XDG_RUNTIME_DIR", &login);
     cluster.start_by(1, by_hand);
     cluster.wait_fenced_for(1, &[3]);
-    refuses(&mut asker, 20, 2);
+    refuses(&cluster, &mut asker, 20, 2);
 }
 
 /// Its tables are taken out of `cosigner.toml`, another signer has the key for a while, and they are put back.
@@ -1124,7 +1119,7 @@ fn a_chain_that_was_away_signs_only_after_it_was_told_what_was_signed_since() {
         fs::write(settings(&cluster, *id), text).unwrap();
     }
     start(&mut cluster, &all);
-    refuses(&mut asker, 200, 2);
+    refuses(&cluster, &mut asker, 200, 2);
     assert!(cluster.logs().iter().any(|log| log.contains("handed over to another signer")));
     stop_all(&mut cluster);
     let said = done(&cluster, 1, &["show"]);
@@ -1133,7 +1128,7 @@ fn a_chain_that_was_away_signs_only_after_it_was_told_what_was_signed_since() {
         done(&cluster, *id, &["raise", "--height", "200"]);
     }
     start(&mut cluster, &all);
-    refuses(&mut asker, 200, 2);
+    refuses(&cluster, &mut asker, 200, 2);
     signs(&mut asker, 201, 2);
 }
 
@@ -1153,7 +1148,7 @@ fn refused_start(mut start: Command) -> String {
     start.args(["--ops-listen", ""]).stderr(Stdio::piped());
     let mut running = start.spawn().unwrap();
     let began = Instant::now();
-    while running.try_wait().unwrap().is_none() && began.elapsed() < REFUSED_WITHIN * 5 {
+    while running.try_wait().unwrap().is_none() && began.elapsed() < Duration::from_secs(20) {
         std::thread::sleep(Duration::from_millis(10));
     }
     // It has ended, unless it signs.
@@ -1315,6 +1310,6 @@ fn members_that_have_left_prove_no_disk() {
     let has_answers =
         || cluster.try_status(1).filter(|it| it["fence"]["answered"] != serde_json::json!([]));
     wait::some(TIMEOUT, || cluster.log(1), has_answers);
-    refuses(&mut asker, 20, 2);
+    refuses(&cluster, &mut asker, 20, 2);
     assert!(cluster.fenced(1).is_some(), "{}", cluster.log(1));
 }

@@ -9,14 +9,12 @@ use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::ceremony::{cosigner, cosigner_told};
 use crate::support::cluster::{Cluster, Shape, trust_disk};
 use crate::support::process::Process;
+use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, gave, ports, wait};
 use cosigner::home::{put_proven_in, put_trusted};
 use cosigner::store::{Batch, Store};
 use cosigner::watermark::BootId;
-
-/// A vote that could be signed is signed by then: several attempts are over.
-const REFUSED_WITHIN: Duration = Duration::from_secs(3);
 
 /// A reboot costs a round trip to each other member; the rest is what a busy machine needs to start.
 const FENCE_AT_MOST: Duration = Duration::from_secs(10);
@@ -71,9 +69,8 @@ impl Scene {
     /// It gets no signature of another block.
     #[track_caller]
     fn refuses(&mut self, id: usize, height: i64) {
-        let ending = self.ask(id, height, OTHER_BLOCK, REFUSED_WITHIN);
-        let signed = matches!(ending, Ending::Signed(_) | Ending::Invalid(_));
-        assert!(!signed, "another block at height {height}: {ending:?}");
+        let ask = Ask::new(Kind::Prevote, height, OTHER_BLOCK);
+        assert_refused(&self.cluster, &mut self.askers[id - 1], &ask);
     }
 
     /// By what all processes say that they gave.

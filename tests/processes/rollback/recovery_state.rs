@@ -2,15 +2,12 @@
 
 use std::fs;
 use std::process::Stdio;
-use std::time::Duration;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command, typed};
+use crate::support::refusal::assert_refused;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, gave, wait};
-
-/// A vote that could be signed is signed by then: several attempts are over.
-const REFUSED_WITHIN: Duration = Duration::from_secs(3);
 
 const BLOCK: [u8; 32] = [1; 32];
 
@@ -34,10 +31,8 @@ fn sign(asker: &mut Asker, heights: std::ops::RangeInclusive<i64>) {
 }
 
 #[track_caller]
-fn refuse(asker: &mut Asker, height: i64) {
-    let ending = asker.ask(&Ask::new(Kind::Prevote, height, [2; 32]), REFUSED_WITHIN);
-    let signed = matches!(ending, Ending::Signed(_) | Ending::Invalid(_));
-    assert!(!signed, "another block at height {height}: {ending:?}");
+fn refuse(cluster: &Cluster, asker: &mut Asker, height: i64) {
+    assert_refused(cluster, asker, &Ask::new(Kind::Prevote, height, [2; 32]));
 }
 
 /// What a command for a stopped member says when it is refused, with exit code 3.
@@ -81,7 +76,7 @@ fn comes_back(mut cluster: Cluster, mut asker: Asker) {
     wait_raft_follows(&cluster, 3);
     cluster.kill(2);
     cluster.wait_leader();
-    refuse(&mut asker, 8);
+    refuse(&cluster, &mut asker, 8);
     sign(&mut asker, 9..=11);
     cluster.start(2);
     cluster.wait_all_ready();
@@ -140,7 +135,7 @@ fn a_cluster_of_two_has_a_leader_again_after_each_has_rejoined() {
         cluster.start(id);
         cluster.wait_all_ready();
         wait_raft_follows(&cluster, id);
-        refuse(&mut asker, height);
+        refuse(&cluster, &mut asker, height);
     }
 }
 
@@ -244,7 +239,7 @@ fn a_damaged_watermark_of_a_member_is_made_whole_by_the_others() {
     cluster.wait_all_linked();
     cluster.kill(2);
     cluster.wait_leader();
-    refuse(&mut asker, height - 1);
+    refuse(&cluster, &mut asker, height - 1);
     sign(&mut asker, height..=height + 2);
 }
 
@@ -317,7 +312,7 @@ fn a_node_alone_refuses_a_disk_that_this_boot_has_seen_further() {
     state(&cluster, 1, &["raise", "--height", "7"]);
     cluster.start(1);
     cluster.wait_ready(1);
-    refuse(&mut asker, 7);
+    refuse(&cluster, &mut asker, 7);
     sign(&mut asker, 8..=9);
 }
 
@@ -328,7 +323,7 @@ fn a_node_alone_goes_by_its_disk_after_a_reboot() {
     cluster.reboot(1);
     cluster.start(1);
     cluster.wait_ready(1);
-    refuse(&mut asker, 5);
+    refuse(&cluster, &mut asker, 5);
     sign(&mut asker, 6..=7);
 }
 

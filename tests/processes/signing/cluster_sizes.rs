@@ -1,9 +1,8 @@
 //! Clusters of several sizes start, sign, and sign on without n−t of their members.
 
-use std::time::Duration;
-
 use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
 use crate::support::cluster::{Cluster, Shape};
+use crate::support::refusal::assert_refused;
 use crate::support::rng::Rng;
 use crate::support::wait::TIMEOUT;
 
@@ -44,8 +43,7 @@ fn signs_with_as_many_dead_as_may_be(threshold: usize, members: usize) {
     cluster.kill(victim);
     dead.push(victim);
     let ask = Ask::new(Kind::Prevote, height, [3; 32]);
-    let ending = asker.ask(&ask, Duration::from_secs(3));
-    assert!(!matches!(ending, Ending::Signed(_)), "signed by {} members", threshold - 1);
+    assert_refused(&cluster, &mut asker, &ask);
 
     for id in dead {
         cluster.start(id);

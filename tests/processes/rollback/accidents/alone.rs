@@ -105,7 +105,7 @@ impl Alone {
         (self.is_restored, self.is_rebooted) = (false, false);
         for index in (0..2).filter(|it| self.is_listed(*it)).collect::<Vec<usize>>() {
             let Served { chain, is_elsewhere, .. } = &mut self.chains[index];
-            chain.ask_in_conflict()?;
+            chain.ask_in_conflict(&self.cluster)?;
             if !*is_elsewhere {
                 self.votes += chain.advance();
             }

@@ -85,7 +85,7 @@ impl Three {
         if can_sign {
             wait::until(TIMEOUT, || self.cluster.log(self.unlucky), || is_free(&self.cluster));
             self.is_restored &= ids != MEMBERS;
-            self.chain.ask_in_conflict()?;
+            self.chain.ask_in_conflict(&self.cluster)?;
             self.votes += self.chain.advance();
         }
         ids.iter().for_each(|id| self.cluster.kill(*id));

@@ -365,14 +365,10 @@ fn a_signer_is_tested_in_ci() {
     );
 }
 
-/// A member that has started anew meanwhile, or has not answered in time, is named; the page says to bring the key again.
+/// Gives a whole key to each cosigner, and waits until all of them serve its chain.
 fn name_on_all(machines: &mut Machines, command: &str) {
-    let mut said = String::new();
-    let is_in = ["10.0.0.12", "10.0.0.13", "desk"].repeat(3).into_iter().any(|machine| {
-        said = machines.run(machine, command);
-        said.contains("All members have the key")
-    });
-    assert!(is_in, "{said}");
+    let reports = ["10.0.0.12", "10.0.0.13", "desk"].map(|machine| machines.run(machine, command));
+    assert!(reports[2].contains("All members have the key"), "{reports:#?}");
     // They start anew one after the other.
     for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
         machines.wait_serving(machine, "juno-1");
@@ -427,7 +423,8 @@ fn chains_are_added_to_a_cluster_that_runs() {
     );
     machines.start("desk");
     machines.wait_ready("desk");
-    // Below that height the other two are both needed, and neither starts anew for the next chain.
+    // Until the chain passes that height, the other two cosigners are both needed for it. Neither
+    // would restart to load the next chain, and that chain would never sign.
     assert_signs_after(&mut osmosis, 600);
 
     let key =

@@ -23,6 +23,10 @@ const LINKS: &str = "places";
 /// Where logind makes the directories of login sessions.
 const LOGINS: &str = "/run/user";
 
+/// In a debug build, names a directory that stands in for `/` in the machine-wide places. Tests set
+/// it, so that they neither read nor change the boot records of other processes.
+const TEST_ROOT: &str = "BOOT_RECORD_TEST_ROOT";
+
 /// The directories in which a boot record of this home may lie.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BootRecordPlaces {
@@ -120,8 +124,11 @@ impl BootRecordPlaces {
 /// Where a start by this user has its boot record, unless it is told otherwise.
 fn usual_places() -> BTreeSet<PathBuf> {
     let user = geteuid().as_raw();
-    let own = [Path::new(LOGINS).join(format!("{user}/cosigner")), shared_memory_of(user)];
-    own.into_iter().chain(of_login()).chain(runtime_directories(Path::new("/run"), user)).collect()
+    let own = [machine_path(&format!("{LOGINS}/{user}/cosigner")), shared_memory_of(user)];
+    own.into_iter()
+        .chain(of_login())
+        .chain(runtime_directories(&machine_path("/run"), user))
+        .collect()
 }
 
 fn link(usual: &Path, dir: &Path) -> io::Result<()> {
@@ -141,7 +148,24 @@ fn linked_from(usual: &Path) -> Vec<PathBuf> {
     own.filter_map(|it| fs::read_link(it.path()).ok()).collect()
 }
 
+/// A machine-wide place. A release build cannot be pointed elsewhere, because hiding a boot record
+/// would hide a rollback.
+fn machine_path(path: &str) -> PathBuf {
+    let root = if cfg!(test) {
+        Some("/dev/null".into())
+    } else if cfg!(debug_assertions) {
+        variable(TEST_ROOT)
+    } else {
+        None
+    };
+    root.map_or_else(|| path.into(), |root| Path::new(&root).join(path.trim_start_matches('/')))
+}
+
 fn variable(name: &str) -> Option<OsString> {
+    // Unit tests name their places themselves, and must not find those of the login session.
+    if cfg!(test) {
+        return None;
+    }
     std::env::var_os(name).filter(|value| !value.is_empty())
 }
 
@@ -174,7 +198,7 @@ fn runtime_directories(run: &Path, user: u32) -> Vec<PathBuf> {
 }
 
 fn shared_memory_of(user: u32) -> PathBuf {
-    PathBuf::from(format!("/dev/shm/cosigner-{user}"))
+    machine_path(&format!("/dev/shm/cosigner-{user}"))
 }
 
 pub fn note_boot_record(home: &Home, dir: &Path) -> io::Result<()> {

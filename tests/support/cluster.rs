@@ -62,16 +62,25 @@ pub fn own_memory() -> PathBuf {
     OWN_MEMORY.with(|memory| memory.path().to_owned())
 }
 
+/// The variable and its value that keep a debug build away from this machine's `/run` and
+/// `/dev/shm/cosigner-UID`, where it would look for the boot records of other runs.
+pub fn isolated_root() -> (&'static str, PathBuf) {
+    let root = own_memory().join("root");
+    fs::create_dir_all(root.join("dev/shm")).unwrap();
+    ("BOOT_RECORD_TEST_ROOT", root)
+}
+
 /// A `cosigner` command that sees nothing of the caller's environment meant for another cosigner, or
 /// for AWS, and keeps no boot record where the caller's cosigners, or other tests', would.
 pub fn command() -> Command {
     command_of(&binary())
 }
 
-/// The same of another program.
+/// The same for another binary, or for a wrapper that runs `cosigner`.
 pub fn command_of(program: &Path) -> Command {
     let mut command = Command::new(program);
     command.env_remove("RUNTIME_DIRECTORY").env("XDG_RUNTIME_DIR", own_memory());
+    command.envs([isolated_root()]);
     for (name, _) in env::vars_os() {
         if ["COSIGNER_", "AWS_"].iter().any(|of| name.to_string_lossy().starts_with(of)) {
             command.env_remove(name);

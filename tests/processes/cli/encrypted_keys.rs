@@ -9,6 +9,7 @@ use cosigner::keystore::StoredKeys;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::ceremony::{self, CHAIN, Ceremony, Ended, cosigner, cosigner_told};
+use crate::support::cluster::command_of;
 use crate::support::cluster::{Cluster, Shape, binary, command};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, secret};
@@ -33,7 +34,7 @@ fn keys(home: &Path, args: &[&str]) -> Ended {
 /// On a terminal of its own, on which this is typed.
 fn on_terminal(typed: &str, args: &str, home: &Path) -> Ended {
     let line = format!("{} {args} --home {}", binary().display(), home.display());
-    let mut script = assert_cmd::Command::new("script");
+    let mut script = assert_cmd::Command::from_std(command_of("script".as_ref()));
     script.args(["--quiet", "--return", "--command", &line, "/dev/null"]);
     script.write_stdin(typed).timeout(TIMEOUT).output().unwrap().into()
 }
@@ -133,7 +134,7 @@ fn a_start_without_a_terminal_asks_nobody_for_a_passphrase() {
     let ceremony = encrypted();
     set_source(&ceremony.home(1), "prompt");
     // In a session of its own it has no terminal, wherever this test runs.
-    let start = Command::new("setsid")
+    let start = command_of("setsid".as_ref())
         .args(["--wait".as_ref(), binary().as_os_str(), "start".as_ref(), "--home".as_ref()])
         .arg(ceremony.home(1))
         .output()

@@ -11,6 +11,8 @@ use std::process::{Child, Stdio};
 
 use cosigner::store::{Batch, Store};
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::support::ceremony;
 use crate::support::ceremony::{CHAIN, Ceremony, cosigner};
 
@@ -208,8 +210,7 @@ impl Running {
     }
 
     fn terminate(mut self) -> Option<i32> {
-        let id = self.0.id().to_string();
-        std::process::Command::new("kill").arg(&id).status().unwrap();
+        kill_process(Pid::from_child(&self.0), Signal::TERM).unwrap();
         self.0.wait().unwrap().code()
     }
 }

@@ -35,7 +35,7 @@ impl Released {
         let archive =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/released").join(commit);
         let mut tar = Command::new("tar");
-        tar.args(["--no-same-owner", "-xpJf"]).arg(archive.with_extension("tar.xz"));
+        tar.args(["--no-same-owner", "-xpzf"]).arg(archive.with_extension("tar.gz"));
         let done = tar.arg("-C").arg(directory.path()).output().unwrap();
         assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
         let memory = tempfile::Builder::new().prefix("cosigner-test.").tempdir_in("/dev/shm");

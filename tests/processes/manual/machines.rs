@@ -123,6 +123,7 @@ impl Machines {
         bash.env("HOME", self.path(machine, "root")).env("MACHINES", self.root.path());
         bash.env("COSIGNER_OPS_LISTEN", self.ops[machine].to_string());
         bash.env("XDG_RUNTIME_DIR", self.memory(machine, "login"));
+        bash.envs([cluster::isolated_root()]);
         bash.current_dir(self.path(machine, "root"));
         bash
     }

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use super::{Day, edit, found, get, said};
 use crate::support::clock::Clocks;
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::cluster::{Cluster, Shape, command_of};
 use crate::support::key;
 
 #[test]
@@ -39,7 +39,7 @@ fn a_disk_that_is_almost_full_is_named_by_all_until_there_is_room() {
     fs::create_dir(&small).unwrap();
     let start = day.cluster.start_command(3, &small);
     let script = r#"mount -t tmpfs -o size=160M,mode=700 tmpfs "$1" && cp -a "$2/." "$1" && shift 2 && exec "$@""#;
-    let mut within = Command::new("unshare");
+    let mut within = command_of("unshare".as_ref());
     within.args(["--map-root-user", "--mount", "sh", "-c", script, "sh"]);
     within.arg(&small).arg(day.cluster.home(3)).arg(start.get_program()).args(start.get_args());
     day.cluster.start_by(3, within);

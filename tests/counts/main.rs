@@ -61,7 +61,7 @@ fn assert_costs(seen: &Seen, whom: &str, members: &[usize], cost: Counts) {
 }
 
 #[test]
-#[ignore = "needs strace and the release binary; see scripts/test --help"]
+#[ignore = "needs strace and the release binary; step: traced-counts"]
 fn a_vote_at_the_leader_costs_one_round_trip_and_one_write_of_each_signer() {
     let Some(seen) = Seen::of(At::Leader) else { return };
     assert_costs(&seen, "the leader", &[seen.leader], OF_THE_LEADER);
@@ -69,7 +69,7 @@ fn a_vote_at_the_leader_costs_one_round_trip_and_one_write_of_each_signer() {
 }
 
 #[test]
-#[ignore = "needs strace and the release binary; see scripts/test --help"]
+#[ignore = "needs strace and the release binary; step: traced-counts"]
 fn a_vote_at_a_follower_costs_one_round_trip_more_and_no_further_write() {
     let Some(seen) = Seen::of(At::Follower) else { return };
     assert_costs(&seen, "the leader", &[seen.leader], OF_THE_LEADER_FOR_ANOTHER);
@@ -83,7 +83,7 @@ fn a_vote_at_a_follower_costs_one_round_trip_more_and_no_further_write() {
 }
 
 #[test]
-#[ignore = "needs strace and the release binary; see scripts/test --help"]
+#[ignore = "needs strace and the release binary; step: traced-counts"]
 fn a_vote_of_a_key_file_alone_costs_one_write_and_wakes_nobody_but_its_disk() {
     let Some(seen) = Seen::of(At::Alone) else { return };
     assert_costs(&seen, "the node", &[seen.holder], OF_A_NODE_ALONE);

@@ -63,7 +63,7 @@ fn table() -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-#[ignore = "needs strace and the release binary; see scripts/test --help"]
+#[ignore = "needs strace and the release binary; step: traced-counts"]
 fn no_thread_waits_for_anything_that_the_page_does_not_name() {
     if !trace::is_possible("what threads wait for") {
         return;

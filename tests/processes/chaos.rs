@@ -55,19 +55,19 @@ fn survives(title: &'static str, shape: Shape) {
 }
 
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn shares_of_three_survive_kills_stops_reboots_old_disks_and_wrong_clocks() {
     survives("2-of-3", Shape::new(2, 3));
 }
 
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn shares_of_five_survive_kills_stops_reboots_old_disks_and_wrong_clocks() {
     survives("3-of-5", Shape::new(3, 5));
 }
 
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn three_around_a_whole_key_survive_kills_stops_reboots_old_disks_and_wrong_clocks() {
     survives("whole key of 3", Shape::file(3));
 }
@@ -90,7 +90,7 @@ fn judge(mut cluster: Cluster, load: Load, eras: &Eras, figures: &mut Figures) -
 }
 
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn a_member_whose_disk_is_slow_stuck_failing_or_full_costs_the_others_nothing() {
     if !trace::is_possible("disks that are slow, stuck or failing") {
         return;
@@ -115,7 +115,7 @@ fn a_member_whose_disk_is_slow_stuck_failing_or_full_costs_the_others_nothing() 
 
 /// All three disks are full: nothing but watermarks can be written.
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn members_sign_on_full_disks_and_go_on_when_there_is_room_again() {
     let mut rng = Rng::from_environment();
     let (validators, shape) = Validators::of(Shape::new(2, 3).log_level(gave::LOG_LEVEL));
@@ -158,7 +158,7 @@ fn members_sign_on_full_disks_and_go_on_when_there_is_room_again() {
 
 /// Whatever happens to logs, memory and large packets: two healthy members sign every vote.
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn nothing_beside_the_signing_costs_a_vote() {
     let mut asker = Asker::listen();
     let cluster = Cluster::new(
@@ -196,13 +196,13 @@ fn survives_power_cuts(title: &'static str, shape: Shape) {
 }
 
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn a_member_starts_after_a_power_cut_at_any_instant_with_all_that_it_gave() {
     survives_power_cuts("2-of-3", Shape::new(2, 3));
 }
 
 #[test]
-#[ignore = "needs a minute: scripts/chaos"]
+#[ignore = "needs a minute; step: chaos"]
 fn around_a_whole_key_a_member_starts_after_a_power_cut_with_all_that_it_gave() {
     survives_power_cuts("whole key of 3", Shape::file(3));
 }

@@ -198,6 +198,7 @@ fn members_run_before_there_is_a_key_and_get_one() {
 }
 
 #[test]
+#[ignore = "needs curl; step: tools"]
 fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certificate() {
     let (mut machines, mut validator) = set_up();
     let mut page = Page::open("docs/operation.md");
@@ -224,6 +225,7 @@ fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certifica
 }
 
 #[test]
+#[ignore = "needs curl; step: tools"]
 fn the_first_command_of_each_alert_answers() {
     let (mut machines, _validator) = set_up();
     let mut page = Page::open("docs/alerts.md");
@@ -354,6 +356,7 @@ fn keys_of_berachain_and_gno_land_are_split() {
 }
 
 #[test]
+#[ignore = "needs jq; step: tools"]
 fn a_signer_is_tested_in_ci() {
     let (mut machines, mut page) = (Machines::new(), Page::open("docs/conformance.md"));
     key::write_throwaway(&machines.path("desk", "root/key.json"));
@@ -461,6 +464,7 @@ fn key_alone(machines: &Machines, machine: &str) {
 }
 
 #[test]
+#[ignore = "needs softhsm2 and opensc; step: tools"]
 fn one_whole_key_signs_from_a_file_a_token_and_a_kms() {
     let (mut page, mut machines) = (Page::open("docs/whole-keys.md"), Machines::new());
     let mut validator = the_validator(&mut machines);
@@ -521,6 +525,7 @@ fn identity() -> String {
 }
 
 #[test]
+#[ignore = "needs openssl; step: tools"]
 fn certificates_for_grpc_are_taken() {
     let (mut page, mut machines) = (Page::open("docs/signer-service.md"), Machines::new());
     let certificate = page.take("openssl req");
@@ -607,6 +612,7 @@ fn a_key_moves_in_from_horcrux() {
 }
 
 #[test]
+#[ignore = "needs python3 and openssl; step: tools"]
 fn a_key_moves_in_from_tmkms() {
     let (mut page, mut machines) = (Page::open("docs/migrate/tmkms.md"), Machines::new());
     let mut validator = the_validator(&mut machines);
@@ -650,6 +656,7 @@ fn export(machines: &mut Machines, page: &mut Page, to: &str) {
 }
 
 #[test]
+#[ignore = "needs jq; step: tools"]
 fn a_key_moves_to_other_cosigners_and_back_to_its_node() {
     let (mut machines, mut validator) = set_up();
     assert_signs_after(&mut validator, LAST);

@@ -1,6 +1,8 @@
 //! No test is left out silently.
 
-use crate::code::rust_code;
+use std::fs;
+
+use crate::code::{root, rust_code};
 
 /// The directories that Cargo builds as test binaries, and their shared helpers.
 const TEST_DIRECTORIES: [&str; 5] =
@@ -26,5 +28,20 @@ fn every_test_file_is_compiled() {
         };
         let declarations = parent.or_else(topic).unwrap_or_default();
         assert!(declarations.contains(&format!("mod {name};")), "{path} needs a `mod {name};`");
+    }
+}
+
+/// `scripts/test` selects the ignored tests of a step by the end of their reason.
+#[test]
+fn every_ignored_test_names_a_step() {
+    let script = fs::read_to_string(root().join("scripts/test")).unwrap();
+    for (path, code) in rust_code(&["src", "core/src", "tests"]) {
+        for line in code.lines().map(str::trim).filter(|line| line.starts_with("#[ignore")) {
+            let step = line.strip_suffix("\"]").and_then(|rest| rest.split_once("; step: "));
+            assert!(
+                step.is_some_and(|(_, step)| script.contains(&format!("\nstep {step} "))),
+                "{path}: {line} must end with `; step: NAME`, a step of scripts/test"
+            );
+        }
     }
 }

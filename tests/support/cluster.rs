@@ -437,16 +437,17 @@ impl Cluster {
 
     /// Waits until the member could sign.
     pub fn wait_ready(&mut self, id: usize) {
-        let deadline = Instant::now() + TIMEOUT;
-        loop {
+        let ops = self.ops(id);
+        let what = || {
+            format!(
+                "member {id} to be ready: {:?}",
+                http::get(ops, "/readyz").map(|answer| answer.body)
+            )
+        };
+        wait::until(TIMEOUT, what, || {
             self.assert_running();
-            let reasons = self.not_ready(id);
-            if reasons.as_ref().is_some_and(Vec::is_empty) {
-                return;
-            }
-            assert!(Instant::now() < deadline, "member {id} not ready in {TIMEOUT:?}: {reasons:?}");
-            thread::sleep(Duration::from_millis(10));
-        }
+            self.not_ready(id).is_some_and(|reasons| reasons.is_empty())
+        });
     }
 
     /// Waits for all members that run.

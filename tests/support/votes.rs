@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 use super::asker::{Ask, Asker, Ending, Kind};
 use super::cluster::{Cluster, Shape};
 
-/// Between two votes. It is shorter than a vote takes, so that a fast machine has as many signed
-/// meanwhile as a slow one.
-const PAUSE: Duration = Duration::from_millis(5);
+/// Between two votes. Short enough that votes fall into every step of a change.
+const PAUSE: Duration = Duration::from_millis(20);
 
 /// Ends the votes, also when the test fails.
 pub struct Stop<'f>(pub &'f AtomicBool);

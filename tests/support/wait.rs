@@ -7,8 +7,10 @@ use std::time::{Duration, Instant};
 /// because the machine may be busy, and it measures nothing.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How often is looked.
-const INTERVAL: Duration = Duration::from_millis(5);
+/// The delay between two polls doubles from the first to the last. Polling every few milliseconds
+/// would take a fifth of a core from the processes that are being waited for.
+const FIRST_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_INTERVAL: Duration = Duration::from_millis(80);
 
 /// Looks until `look` finds something; panics with `what` when `limit` has passed.
 pub fn some<T>(
@@ -17,12 +19,14 @@ pub fn some<T>(
     mut look: impl FnMut() -> Option<T>,
 ) -> T {
     let start = Instant::now();
+    let mut interval = FIRST_INTERVAL;
     loop {
         if let Some(found) = look() {
             return found;
         }
         assert!(start.elapsed() < limit, "waited {limit:?} in vain for {}", what());
-        thread::sleep(INTERVAL);
+        thread::sleep(interval);
+        interval = MAX_INTERVAL.min(interval * 2);
     }
 }
 

@@ -144,7 +144,7 @@ fn culprits(numbers: &[u64]) -> BTreeSet<MemberId> {
 }
 
 #[test]
-#[ignore = "prints times; meant for `cargo test --release -- --ignored --nocapture`"]
+#[ignore = "prints times; step: slow-unit"]
 fn times_of_each_step() {
     const RUNS: u32 = 500;
     let report = |what: &str, start: Instant| {

@@ -14,7 +14,7 @@ use crate::backend::{Backends, OpenError, Pin, Source, Token};
 use crate::types::Algorithm;
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn signs_with_keys_made_in_the_token_and_imported_ones() {
     in_a_process_of_its_own("signs_with_keys_made_in_the_token_and_imported_ones", |bench| {
         bench.token(LABEL);
@@ -40,7 +40,7 @@ fn signs_with_keys_made_in_the_token_and_imported_ones() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn signs_with_secp256k1_keys_for_both_algorithms() {
     in_a_process_of_its_own("signs_with_secp256k1_keys_for_both_algorithms", |bench| {
         bench.token(LABEL);
@@ -62,7 +62,7 @@ fn signs_with_secp256k1_keys_for_both_algorithms() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_token_is_found_by_its_slot_and_a_pin_by_its_variable() {
     in_a_process_of_its_own("a_token_is_found_by_its_slot_and_a_pin_by_its_variable", |bench| {
         let slot = bench.token(LABEL);
@@ -81,7 +81,7 @@ fn a_token_is_found_by_its_slot_and_a_pin_by_its_variable() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn what_is_not_there_or_not_unique_or_no_ed25519_key_is_refused_by_name() {
     let name = "what_is_not_there_or_not_unique_or_no_ed25519_key_is_refused_by_name";
     in_a_process_of_its_own(name, |bench| {
@@ -120,7 +120,7 @@ fn what_is_not_there_or_not_unique_or_no_ed25519_key_is_refused_by_name() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_key_that_may_not_sign_is_refused() {
     in_a_process_of_its_own("a_key_that_may_not_sign_is_refused", |bench| {
         bench.token(LABEL);
@@ -134,7 +134,7 @@ fn a_key_that_may_not_sign_is_refused() {
 /// That a PIN that was refused is not offered again is seen by making it the right one: whoever
 /// asked the token now would be let in.
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_refused_pin_is_offered_to_its_token_once() {
     in_a_process_of_its_own("a_refused_pin_is_offered_to_its_token_once", |bench| {
         bench.token(LABEL);
@@ -176,7 +176,7 @@ fn a_refused_pin_is_offered_to_its_token_once() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn without_its_public_key_a_key_must_be_reachable() {
     in_a_process_of_its_own("without_its_public_key_a_key_must_be_reachable", |bench| {
         bench.token(LABEL);
@@ -192,7 +192,7 @@ fn without_its_public_key_a_key_must_be_reachable() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_token_that_was_away_is_found_again() {
     in_a_process_of_its_own("a_token_that_was_away_is_found_again", |bench| {
         bench.token(LABEL);
@@ -226,7 +226,7 @@ fn a_token_that_was_away_is_found_again() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn keys_of_one_module_survive_that_one_of_them_starts_it_anew() {
     let name = "keys_of_one_module_survive_that_one_of_them_starts_it_anew";
     in_a_process_of_its_own(name, |bench| {
@@ -259,7 +259,7 @@ fn keys_of_one_module_survive_that_one_of_them_starts_it_anew() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_module_is_not_started_anew_again_and_again_under_a_key_that_works() {
     let name = "a_module_is_not_started_anew_again_and_again_under_a_key_that_works";
     in_a_process_of_its_own(name, |bench| {
@@ -282,7 +282,7 @@ fn a_module_is_not_started_anew_again_and_again_under_a_key_that_works() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_module_that_something_else_initialised_is_used_as_it_is() {
     let name = "a_module_that_something_else_initialised_is_used_as_it_is";
     in_a_process_of_its_own(name, |bench| {
@@ -302,7 +302,7 @@ fn a_module_that_something_else_initialised_is_used_as_it_is() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn another_key_under_the_same_label_is_never_used() {
     in_a_process_of_its_own("another_key_under_the_same_label_is_never_used", |bench| {
         bench.token(LABEL);

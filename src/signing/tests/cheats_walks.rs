@@ -395,7 +395,7 @@ fn whatever_one_of_four_members_says_the_others_agree_to_one_content_and_sign_wh
 }
 
 #[test]
-#[ignore = "many walks: cargo test --release --lib -- --ignored whatever_one_of_four"]
+#[ignore = "many walks; step: slow-unit"]
 fn whatever_one_of_four_members_says_in_many_walks() {
     walk(1000..1500, 1500);
 }

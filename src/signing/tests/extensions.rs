@@ -634,7 +634,7 @@ fn a_whole_cluster_sends_a_megabyte_to_each_approver_once() {
 
 /// Prints what a megabyte costs: on the engine's thread, and beside it.
 #[test]
-#[ignore = "measures, judges nothing: cargo test --release --lib -- --ignored --nocapture megabyte"]
+#[ignore = "measures, judges nothing; step: slow-unit"]
 fn what_a_megabyte_costs_the_plane_and_the_thread_beside_it() {
     let mut cluster = Cluster::v2(2, 3, &ALL);
     let extension = Extension::new(vec![7; MEGABYTE]);

@@ -172,7 +172,7 @@ fn what_a_credential_process_prints_is_not_repeated() {
 }
 
 #[test]
-#[ignore = "needs the KMS emulator: see scripts/test --help"]
+#[ignore = "needs the KMS emulator; step: kms"]
 fn an_emulated_key_signs_by_id_arn_and_alias() {
     if !in_environment("an_emulated_key_signs_by_id_arn_and_alias", &CREDENTIALS) {
         return;
@@ -200,7 +200,7 @@ fn an_emulated_key_signs_by_id_arn_and_alias() {
 }
 
 #[test]
-#[ignore = "needs the KMS emulator: see scripts/test --help"]
+#[ignore = "needs the KMS emulator; step: kms"]
 fn emulated_secp256k1_keys_sign_for_both_algorithms() {
     if !in_environment("emulated_secp256k1_keys_sign_for_both_algorithms", &CREDENTIALS) {
         return;
@@ -224,7 +224,7 @@ fn emulated_secp256k1_keys_sign_for_both_algorithms() {
 }
 
 #[test]
-#[ignore = "needs the KMS emulator: see scripts/test --help"]
+#[ignore = "needs the KMS emulator; step: kms"]
 fn emulated_keys_that_cannot_be_used_are_refused() {
     if !in_environment("emulated_keys_that_cannot_be_used_are_refused", &CREDENTIALS) {
         return;
@@ -251,7 +251,7 @@ fn emulated_keys_that_cannot_be_used_are_refused() {
 }
 
 #[test]
-#[ignore = "needs the KMS emulator: see scripts/test --help"]
+#[ignore = "needs the KMS emulator; step: kms"]
 fn an_emulated_key_that_goes_away_or_hangs_comes_back_by_itself() {
     let name = "an_emulated_key_that_goes_away_or_hangs_comes_back_by_itself";
     if !in_environment(name, &CREDENTIALS) {

@@ -150,7 +150,7 @@ fn unavailable(cluster: &Cluster, id: usize) -> Option<String> {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_token_that_is_removed_and_put_back_signs_again_by_itself() {
     let token = SoftHsm::imported([42; 32]);
     let mut watch = Watch::new(Shape::alone(token.backend()));
@@ -171,7 +171,7 @@ fn a_token_that_is_removed_and_put_back_signs_again_by_itself() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_wrong_pin_at_a_restart_is_named_and_corrected_without_another_one() {
     let token = SoftHsm::imported([42; 32]);
     let mut watch = Watch::new(Shape::alone(token.backend()));

@@ -62,6 +62,7 @@ fn file_public() -> PublicKey {
 
 /// Over the service secp256k1eth signs what it is given, and secp256k1 the hash of it.
 #[tokio::test]
+#[ignore = "needs softhsm2 and opensc; step: tools"]
 async fn a_token_signs_with_keys_of_both_kinds_of_secp256k1() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
         let token = SoftHsm::generated_of(algorithm);
@@ -84,6 +85,7 @@ async fn a_token_signs_with_keys_of_both_kinds_of_secp256k1() {
 }
 
 #[tokio::test]
+#[ignore = "needs softhsm2 and opensc; step: tools"]
 async fn a_token_signs_goes_away_and_signs_again() {
     let token = SoftHsm::generated();
     let backend = token.backend();
@@ -116,6 +118,7 @@ async fn a_token_signs_goes_away_and_signs_again() {
 }
 
 #[tokio::test]
+#[ignore = "needs softhsm2 and opensc; step: tools"]
 async fn a_token_that_is_away_at_the_start_is_found_later() {
     let token = SoftHsm::generated();
     let backend = token.backend();
@@ -135,6 +138,7 @@ async fn a_token_that_is_away_at_the_start_is_found_later() {
 }
 
 #[tokio::test]
+#[ignore = "needs softhsm2 and opensc; step: tools"]
 async fn a_chains_key_that_is_known_only_later_is_refused_before_it_signs() {
     let token = SoftHsm::imported([1; 32]);
     let mut home = Home::of_chain([1; 32]);

@@ -46,7 +46,7 @@ fn install_and_try(from: &[&str]) {
 }
 
 #[test]
-#[ignore = "builds the program anew: `scripts/test install`"]
+#[ignore = "builds the program anew; step: install"]
 fn from_the_repository_without_naming_a_package() {
     install_and_try(&["--git", &format!("file://{}", root().display())]);
 }
@@ -76,7 +76,7 @@ fn links(text: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-#[ignore = "builds the program anew: `scripts/test install`"]
+#[ignore = "builds the program anew; step: install"]
 fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
     // This verifies both, too: each is built from its package alone.
     run(&mut cargo(&[

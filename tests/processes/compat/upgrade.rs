@@ -194,19 +194,19 @@ fn replaces_every_member_and_goes_back(shape: Shape, homes_of: Program) {
 }
 
 #[test]
-#[ignore = "needs the program of an earlier release; see scripts/test --help"]
+#[ignore = "needs the program of an earlier release; step: upgrade"]
 fn every_vote_is_signed_while_the_members_are_upgraded_and_downgraded() {
     replaces_every_member_and_goes_back(Shape::new(2, 3), Program::Released);
 }
 
 #[test]
-#[ignore = "needs the program of an earlier release; see scripts/test --help"]
+#[ignore = "needs the program of an earlier release; step: upgrade"]
 fn every_vote_is_signed_while_the_members_around_a_whole_key_are() {
     replaces_every_member_and_goes_back(Shape::file(3), Program::Present);
 }
 
 #[test]
-#[ignore = "needs the program of an earlier release; see scripts/test --help"]
+#[ignore = "needs the program of an earlier release; step: upgrade"]
 fn what_an_earlier_release_does_not_know_is_refused_before_anything_is_stored() {
     let (released, mut asker) = (Program::Released.path(), Asker::listen());
     let mut cluster = Cluster::new(

@@ -248,7 +248,7 @@ fn at_a_ceiling_one_signer_hands_over_to_another_and_no_height_is_signed_by_both
 
 /// The node's own key file signs, then a cosigner, then the key file again.
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn a_chain_goes_on_with_a_cosigner_and_then_with_the_nodes_own_key_again() {
     let mut node = Comet::init(false);
     node.start(&Signer::Own);

@@ -69,7 +69,7 @@ impl Voting {
 }
 
 #[test]
-#[ignore = "needs Chromium: scripts/test page"]
+#[ignore = "needs Chromium; step: page"]
 fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
     let (mut asker, mut wrong) = (Asker::listen(), Asker::listen_for(MARKUP));
     let shape = Shape::new(2, 3).validator(2, asker.address()).validator(2, wrong.address());

@@ -102,7 +102,7 @@ fn ops(cluster: &Cluster) -> Vec<SocketAddr> {
 }
 
 #[test]
-#[ignore = "needs Prometheus: scripts/test monitoring"]
+#[ignore = "needs Prometheus; step: monitoring"]
 fn every_expression_names_series_and_labels_of_a_real_scrape() {
     let mut asker = Asker::listen();
     let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
@@ -208,7 +208,7 @@ fn wait_firing(prometheus: &Prometheus, name: &str, labels: &[(&str, &str)]) {
 }
 
 #[test]
-#[ignore = "needs Prometheus and strace, and minutes: scripts/test monitoring"]
+#[ignore = "needs Prometheus and strace, and minutes; step: monitoring"]
 fn each_alert_fires_by_the_fault_that_it_is_for() {
     let (mut asker, mut raw) = (Asker::listen(), Asker::listen());
     let away = format!("tcp://127.0.0.1:{}", ports::free());

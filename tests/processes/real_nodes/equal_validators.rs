@@ -13,7 +13,7 @@ use crate::support::wait::TIMEOUT;
 const OUTAGES: [u64; 3] = [6, 60, 200];
 
 #[test]
-#[ignore = "needs Go and five minutes; see scripts/test --help"]
+#[ignore = "needs Go and five minutes; step: nodes"]
 fn a_chain_goes_on_by_itself_after_outages_of_a_quorum_of_cosigners() {
     let mut nodes: Vec<Comet> = (0..3).map(|_| Comet::init(false)).collect();
     Comet::join(&nodes);

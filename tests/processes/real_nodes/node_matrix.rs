@@ -61,13 +61,13 @@ fn makes_blocks(shape: Shape) {
 }
 
 #[test]
-#[ignore = "needs Go; scripts/nodes runs it"]
+#[ignore = "needs Go; step: nodes"]
 fn a_key_file_makes_blocks() {
     makes_blocks(Shape::file(1));
 }
 
 #[test]
-#[ignore = "needs Go; scripts/nodes runs it"]
+#[ignore = "needs Go; step: nodes"]
 fn shares_make_blocks() {
     makes_blocks(Shape::new(2, 3));
 }
@@ -100,7 +100,7 @@ fn in_trouble(nodes: &mut [Comet]) -> (Cluster, Story) {
 }
 
 #[test]
-#[ignore = "needs Go; scripts/nodes runs it"]
+#[ignore = "needs Go; step: nodes"]
 fn shares_make_blocks_while_leaders_die_and_shares_are_renewed() {
     let mut nodes =
         [Comet::init(has_extensions() && setting("COSIGNER_NODE_EXTENSIONS", "on") == "on")];
@@ -109,7 +109,7 @@ fn shares_make_blocks_while_leaders_die_and_shares_are_renewed() {
 }
 
 #[test]
-#[ignore = "needs Go; scripts/nodes runs it"]
+#[ignore = "needs Go; step: nodes"]
 fn shares_make_blocks_as_one_of_four_validators() {
     let mut nodes = [false; 4].map(Comet::init);
     Comet::join(&nodes);

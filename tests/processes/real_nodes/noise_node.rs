@@ -41,7 +41,7 @@ fn makes_blocks_alone(node: &mut Comet, cluster: &mut Cluster) {
 }
 
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn a_key_file_makes_blocks_alone() {
     let mut node = Comet::init_of(VERSION, false);
     let shape = Shape::file(1).key_file(node.take_key()).give_up_after("never");
@@ -49,7 +49,7 @@ fn a_key_file_makes_blocks_alone() {
 }
 
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn both_sides_may_have_a_secp256k1_identity() {
     let mut node = Comet::init_of(VERSION, true);
     node.set_node_key(&secp256k1(1));
@@ -62,7 +62,7 @@ fn both_sides_may_have_a_secp256k1_identity() {
 }
 
 #[test]
-#[ignore = "needs Go and a minute; see scripts/test --help"]
+#[ignore = "needs Go and a minute; step: nodes"]
 fn members_with_one_identity_take_over_from_each_other() {
     let mut node = Comet::init_of(VERSION, true);
     let shape = Shape::new(2, 3).key_file(node.take_key()).give_up_after("never");
@@ -88,7 +88,7 @@ fn members_with_one_identity_take_over_from_each_other() {
 }
 
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn a_node_that_pins_another_signer_ends_and_the_cosigner_says_what_it_should_pin() {
     let mut node = Comet::init_of(VERSION, false);
     let mut cluster = Cluster::new(Shape::file(1).key_file(node.take_key()));

@@ -63,14 +63,14 @@ fn makes_blocks_while_members_die(vote_extensions: bool, address: Option<String>
 }
 
 #[test]
-#[ignore = "needs Go and minutes; see scripts/test --help"]
+#[ignore = "needs Go and minutes; step: node"]
 fn makes_blocks_while_leaders_die() {
     let address = format!("tcp://127.0.0.1:{}", ports::free());
     makes_blocks_while_members_die(false, Some(address));
 }
 
 #[test]
-#[ignore = "needs Go and minutes; see scripts/test --help"]
+#[ignore = "needs Go and minutes; step: nodes"]
 fn makes_blocks_with_vote_extensions_while_leaders_die() {
     makes_blocks_while_members_die(true, None);
 }
@@ -84,7 +84,7 @@ fn run(cluster: &Cluster, id: usize, args: &[&str]) -> String {
 
 /// Members that have no key make one, and renew its shares every 20 blocks. Others join and leave.
 #[test]
-#[ignore = "needs Go and minutes; see scripts/test --help"]
+#[ignore = "needs Go and minutes; step: nodes"]
 fn makes_blocks_with_a_key_that_no_machine_has_ever_had() {
     let mut node = Comet::init(false);
     let address = format!("tcp://127.0.0.1:{}", ports::free());
@@ -129,7 +129,7 @@ fn makes_blocks_with_a_key_that_no_machine_has_ever_had() {
 
 /// What the other tests rest on: this harness sees a healthy chain as healthy.
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn a_node_with_its_own_key_makes_blocks() {
     for vote_extensions in [false, true] {
         let mut node = Comet::init(vote_extensions);
@@ -142,7 +142,7 @@ fn a_node_with_its_own_key_makes_blocks() {
 
 /// And a dead one as dead: a node that finds no signer for 3 s ends.
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn a_node_without_a_signer_gives_up() {
     let mut node = Comet::init(false);
     node.take_key();

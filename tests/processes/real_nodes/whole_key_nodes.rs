@@ -44,7 +44,7 @@ fn tcp() -> String {
 }
 
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn a_key_file_makes_blocks_alone() {
     let node = Comet::init(false);
     let shape = Shape::file(1).key_file(node.take_key());
@@ -53,7 +53,7 @@ fn a_key_file_makes_blocks_alone() {
 
 /// Those besides Ed25519 that the node's release knows.
 #[test]
-#[ignore = "needs Go; see scripts/test --help"]
+#[ignore = "needs Go; step: nodes"]
 fn key_files_of_other_algorithms_make_blocks_alone() {
     let known: &[Algorithm] = match version().as_str() {
         newest if newest.starts_with("v0.40") => &Algorithm::ALL[1..4],
@@ -69,7 +69,7 @@ fn key_files_of_other_algorithms_make_blocks_alone() {
 }
 
 #[test]
-#[ignore = "needs Go, softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs Go, softhsm2 and opensc; step: nodes"]
 fn a_token_makes_blocks_with_vote_extensions_alone() {
     let token = SoftHsm::generated();
     let backend = token.backend();
@@ -80,7 +80,7 @@ fn a_token_makes_blocks_with_vote_extensions_alone() {
 }
 
 #[test]
-#[ignore = "needs Go and the KMS emulator; see scripts/test --help"]
+#[ignore = "needs Go and the KMS emulator; step: nodes"]
 fn aws_kms_makes_blocks_with_vote_extensions_alone() {
     let (kms, environment) = (Ministack::start(), kms::Environment::new());
     let backend = environment.emulated(&kms);
@@ -90,7 +90,7 @@ fn aws_kms_makes_blocks_with_vote_extensions_alone() {
 }
 
 #[test]
-#[ignore = "needs Go and minutes; see scripts/test --help"]
+#[ignore = "needs Go and minutes; step: nodes"]
 fn a_cluster_around_a_key_file_makes_blocks_while_leaders_die() {
     let mut node = Comet::init(true);
     let address = tcp();

@@ -180,19 +180,19 @@ fn never_signs_two_blocks(shape: Shape, trouble: Trouble) {
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: conflicts"]
 fn shares_never_make_two_blocks_at_one_step() {
     never_signs_two_blocks(Shape::new(2, 3), kill_members);
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: conflicts"]
 fn a_whole_key_never_signs_two_blocks_at_one_step() {
     never_signs_two_blocks(Shape::file(3), kill_members);
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: conflicts"]
 fn a_whole_key_never_signs_two_blocks_while_members_sleep_longer_than_an_election() {
     never_signs_two_blocks(Shape::file(3), freeze_members);
 }

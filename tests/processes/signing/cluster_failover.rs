@@ -120,25 +120,25 @@ fn fail_over_often(shape: Shape, fate: Fate, limit: Duration) {
 }
 
 #[test]
-#[ignore = "measures time, so it needs the release binary; see scripts/test --help"]
+#[ignore = "measures time, so it needs the release binary; step: failover"]
 fn followers_sign_again_half_a_second_after_the_leader_died() {
     fail_over_often(Shape::new(2, 3), Fate::Dies, LONGEST_WHEN_DEAD);
 }
 
 #[test]
-#[ignore = "measures time, so it needs the release binary; see scripts/test --help"]
+#[ignore = "measures time, so it needs the release binary; step: failover"]
 fn followers_sign_again_soon_after_the_leader_hangs() {
     fail_over_often(Shape::new(2, 3), Fate::Hangs, LONGEST_WHEN_HUNG);
 }
 
 #[test]
-#[ignore = "measures time, so it needs the release binary; see scripts/test --help"]
+#[ignore = "measures time, so it needs the release binary; step: failover"]
 fn around_a_whole_key_followers_sign_again_half_a_second_after_the_leader_died() {
     fail_over_often(Shape::file(3), Fate::Dies, LONGEST_WHEN_DEAD);
 }
 
 #[test]
-#[ignore = "measures time, so it needs the release binary; see scripts/test --help"]
+#[ignore = "measures time, so it needs the release binary; step: failover"]
 fn around_a_whole_key_followers_sign_again_soon_after_the_leader_hangs() {
     fail_over_often(Shape::file(3), Fate::Hangs, LONGEST_WHEN_HUNG);
 }

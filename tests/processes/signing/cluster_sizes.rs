@@ -65,19 +65,19 @@ fn two_of_three_sign_without_one() {
 }
 
 #[test]
-#[ignore = "needs many processes; see scripts/test --help"]
+#[ignore = "needs many processes; step: large"]
 fn three_of_five_sign_without_two() {
     signs_with_as_many_dead_as_may_be(3, 5);
 }
 
 #[test]
-#[ignore = "needs many processes; see scripts/test --help"]
+#[ignore = "needs many processes; step: large"]
 fn four_of_seven_sign_without_three() {
     signs_with_as_many_dead_as_may_be(4, 7);
 }
 
 #[test]
-#[ignore = "needs many processes; see scripts/test --help"]
+#[ignore = "needs many processes; step: large"]
 fn eight_of_fifteen_sign_without_seven() {
     signs_with_as_many_dead_as_may_be(8, 15);
 }

@@ -69,7 +69,7 @@ fn a_megabyte_is_signed_by_two_of_three_from_the_leader_and_from_a_follower() {
 }
 
 #[test]
-#[ignore = "minutes: scripts/test large"]
+#[ignore = "needs minutes; step: large"]
 fn two_megabytes_of_v2_again_and_again_make_no_node_grow() {
     let sockets = tempfile::tempdir().unwrap();
     let askers = fast_askers(sockets.path(), 3);

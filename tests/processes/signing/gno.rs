@@ -208,7 +208,7 @@ impl Gnoland {
 
 /// The node makes blocks with its own key. Then that is split, and signs 50 more, of which the leader sees only half.
 #[test]
-#[ignore = "needs Go; scripts/nodes runs it"]
+#[ignore = "needs Go; step: nodes"]
 fn shares_make_blocks_while_the_leader_dies() {
     let node = Gnoland::new();
     let mut own = node.start(&["--lazy"]);

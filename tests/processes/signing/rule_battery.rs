@@ -140,7 +140,7 @@ fn a_validator_of_either_line_reads_the_key_of_every_algorithm() {
 
 #[test]
 #[cfg(feature = "pkcs11")]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn secp256k1_tokens_pass_alone() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
         let token = crate::support::softhsm::SoftHsm::generated_of(algorithm);
@@ -160,7 +160,7 @@ fn secp256k1_keys_of_aws_kms_pass_alone() {
 
 #[test]
 #[cfg(feature = "pkcs11")]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_token_passes_alone() {
     let token = crate::support::softhsm::SoftHsm::generated();
     passes(Shape::alone(token.backend()));

@@ -68,13 +68,13 @@ fn messages_that_make_no_sense_harm_nobody_alone() {
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn messages_that_make_no_sense_harm_nobody_in_a_cluster() {
     survives_messages(cluster(), false);
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn messages_that_make_no_sense_and_floods_harm_nobody_with_a_bls_key() {
     let bls = || cluster().algorithm(cosigner::types::Algorithm::Bls12381);
     survives_messages(bls(), false);
@@ -82,7 +82,7 @@ fn messages_that_make_no_sense_and_floods_harm_nobody_with_a_bls_key() {
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn messages_that_make_no_sense_harm_nobody_on_a_unix_socket() {
     survives_messages(alone(), true);
 }
@@ -102,13 +102,13 @@ fn streams_that_break_harm_nobody_alone() {
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn streams_that_break_harm_nobody_in_a_cluster() {
     survives_streams(cluster(), false, 9);
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn streams_that_break_harm_nobody_on_a_unix_socket() {
     survives_streams(alone(), true, 3);
 }
@@ -125,7 +125,7 @@ fn wrong_handshakes_and_frames_harm_nobody_alone() {
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn wrong_handshakes_and_frames_harm_nobody_in_a_cluster() {
     survives_handshakes(cluster());
 }
@@ -159,7 +159,7 @@ fn slow_validators_harm_nobody_alone() {
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn slow_validators_harm_nobody_in_a_cluster() {
     survives_slowness(cluster());
 }
@@ -188,7 +188,7 @@ fn floods_harm_nobody_alone() {
 }
 
 #[test]
-#[ignore = "needs minutes; see scripts/test --help"]
+#[ignore = "needs minutes; step: hostile"]
 fn floods_harm_nobody_in_a_cluster() {
     survives_floods(cluster());
 }

@@ -54,7 +54,7 @@ fn missed_by(scratch: &Scratch, guard: &Guard) -> Result<String, String> {
 }
 
 #[test]
-#[ignore = "makes the copy for scripts/simulate --without"]
+#[ignore = "copies the project; step: guards"]
 fn the_copy_has_a_switch_for_every_guard() {
     let scratch = Scratch::copy();
     for guard in guards() {
@@ -65,7 +65,7 @@ fn the_copy_has_a_switch_for_every_guard() {
 }
 
 #[test]
-#[ignore = "minutes: scripts/guards"]
+#[ignore = "needs minutes; step: guards"]
 fn every_guard_is_missed_by_its_tests() {
     let guards = chosen();
     let begun = Instant::now();

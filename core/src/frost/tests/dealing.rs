@@ -61,7 +61,7 @@ fn members_keep_their_numbers_where_others_have_left() {
 }
 
 #[test]
-#[ignore = "6435 sets: some 20 s without optimisation"]
+#[ignore = "6435 sets: some 20 s without optimisation; step: slow-unit"]
 fn every_set_of_the_largest_cluster_signs() {
     let start = Instant::now();
     dealt(8, 15).prove(|_, all| assert_eq!(all, 6435)).unwrap();

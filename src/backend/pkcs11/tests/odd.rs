@@ -11,7 +11,7 @@ fn open_odd(bench: &Bench) -> Result<Box<dyn WholeKey>, String> {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_token_that_died_is_noticed_though_its_module_answers_from_memory() {
     let name = "odd::a_token_that_died_is_noticed_though_its_module_answers_from_memory";
     in_a_process_of_its_own(name, |bench| {
@@ -36,7 +36,7 @@ fn a_token_that_died_is_noticed_though_its_module_answers_from_memory() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn tokens_that_open_one_kind_of_session_only_are_used_with_that() {
     let name = "odd::tokens_that_open_one_kind_of_session_only_are_used_with_that";
     in_a_process_of_its_own(name, |bench| {
@@ -53,7 +53,7 @@ fn tokens_that_open_one_kind_of_session_only_are_used_with_that() {
 }
 
 #[test]
-#[ignore = "needs softhsm2 and opensc; see scripts/test --help"]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
 fn a_long_message_that_is_refused_says_nothing_about_the_key_and_a_short_one_does() {
     let name =
         "odd::a_long_message_that_is_refused_says_nothing_about_the_key_and_a_short_one_does";

@@ -9,7 +9,7 @@ use crate::support::cluster::{Cluster, Shape, command_of};
 use crate::support::key;
 
 #[test]
-#[ignore = "needs libfaketime: scripts/test monitoring"]
+#[ignore = "needs libfaketime; step: monitoring"]
 fn a_clock_that_is_off_is_named_until_it_is_set() {
     let mut day = Day::prepared(Shape::new(2, 3));
     let mut clocks = Clocks::new(day.cluster.directory()).unwrap();
@@ -32,7 +32,7 @@ fn a_clock_that_is_off_is_named_until_it_is_set() {
 
 /// The home of member 3 is on a small disk in memory, which only its process sees.
 #[test]
-#[ignore = "needs a mount namespace: scripts/test monitoring"]
+#[ignore = "needs a mount namespace; step: monitoring"]
 fn a_disk_that_is_almost_full_is_named_by_all_until_there_is_room() {
     let mut day = Day::prepared(Shape::new(2, 3));
     let small = day.cluster.directory().join("small");
@@ -60,7 +60,7 @@ fn a_disk_that_is_almost_full_is_named_by_all_until_there_is_room() {
 }
 
 #[test]
-#[ignore = "needs root: scripts/test monitoring"]
+#[ignore = "needs root; step: monitoring"]
 fn root_renews_no_certificate_that_the_node_could_not_read() {
     if !rustix::process::geteuid().is_root() {
         return println!("LEFT OUT: commands as root, because this is another user");
@@ -81,6 +81,7 @@ fn root_renews_no_certificate_that_the_node_could_not_read() {
 }
 
 #[test]
+#[ignore = "needs openssl; step: tools"]
 fn a_certificate_of_the_service_that_expires_is_named_before_callers_refuse_it() {
     let cluster = Cluster::new(Shape::file(1));
     let home = cluster.home(1);

@@ -6,19 +6,28 @@ on:
     tags: ["v*"]
 
 permissions:
-  contents: write
+  contents: read
 
 jobs:
+  test:
+    uses: ./.github/workflows/test.yml
+
   release:
+    needs: test
+    permissions:
+      contents: write
     runs-on: ubuntu-latest
     container: rust:1.95-bookworm
     steps:
       - run: apt-get update && apt-get install -y debhelper python3-venv gh
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: scripts/test
+      - name: The tag is the version in Cargo.toml
+        run: |
+          version=$(sed -n 's/^version = "\(.*\)"$/\1/p;T;q' Cargo.toml)
+          test "$GITHUB_REF_NAME" = "v$version" || { echo "the tag must be v$version"; exit 1; }
       - name: scripts/package, signed if the repository has the secret RELEASE_KEY
         shell: bash
         env:

@@ -1,0 +1,32 @@
+# Runs the same checks as `scripts/test --full` does on a contributor's machine.
+name: test
+
+on:
+  pull_request:
+  push:
+    branches: [main]
+  workflow_call:
+
+permissions:
+  contents: read
+
+jobs:
+  test:
+    runs-on: ubuntu-latest
+    timeout-minutes: 90
+    container:
+      # Pins the toolchain, because a newer clippy may have new warnings.
+      image: rust:1.95-bookworm
+      # The test of a full disk mounts a file system in a namespace of its own.
+      options: --privileged
+    steps:
+      - uses: actions/checkout@v5
+        with:
+          persist-credentials: false
+      # Debian's Go is too old to build CometBFT.
+      - uses: actions/setup-go@v6
+        with:
+          go-version: "1.26"
+          cache: false
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - run: .ci/run

@@ -148,6 +148,7 @@ impl StatusSource {
             validators: self.validators(),
             service: self.service.as_ref().map(Service::status),
             raft_applied: raft.as_ref().and_then(|raft| raft.status().applied),
+            raft_voter: raft.as_ref().map(|raft| raft.status().is_voter),
             raft_failed: leadership.and_then(|leadership| leadership.failed),
             peer_id: self.peer_id.clone(),
             disk_free_bytes: *self.disk_free.borrow(),

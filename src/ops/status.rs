@@ -61,6 +61,10 @@ pub struct Status {
     pub last_sign_state: Option<LastSignState>,
     /// Raft's last applied log index.
     pub raft_applied: Option<u64>,
+    /// Whether this cosigner votes in leader elections. After it joins or rejoins, it signs before
+    /// it votes. Absent without Raft.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub raft_voter: Option<bool>,
     /// The gRPC service; absent if it is turned off.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub service: Option<ServiceStatus>,

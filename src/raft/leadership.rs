@@ -35,6 +35,8 @@ pub struct RaftStatus {
     pub term: u64,
     pub last_log: Option<u64>,
     pub applied: Option<u64>,
+    /// Whether this member votes in elections, and no change of the voters is under way.
+    pub is_voter: bool,
     /// Newest entry that the snapshot covers.
     pub snapshot: Option<u64>,
     /// Newest entry that was removed from the log.
@@ -87,6 +89,10 @@ impl RaftStatus {
             term: metrics.current_term,
             last_log: metrics.last_log_index,
             applied: metrics.last_applied.map(|id| id.index),
+            is_voter: matches!(
+                metrics.membership_config.membership().get_joint_config().as_slice(),
+                [voters] if voters.contains(&metrics.id)
+            ),
             snapshot: metrics.snapshot.map(|id| id.index),
             purged: metrics.purged.map(|id| id.index),
         }

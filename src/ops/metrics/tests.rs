@@ -73,6 +73,7 @@ fn status(chain: &str, validator: &str) -> Status {
         service: None,
         last_sign_state: None,
         raft_applied: None,
+        raft_voter: None,
     }
 }
 

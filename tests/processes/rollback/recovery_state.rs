@@ -73,7 +73,9 @@ fn comes_back(mut cluster: Cluster, mut asker: Asker) {
     assert_eq!(disk::watermark(cluster.home(3)).0, 5, "what the others know");
     cluster.wait_all_linked();
     sign(&mut asker, 6..=8);
-    wait_raft_follows(&cluster, 3);
+    // It follows the log before it votes, and until then the other two are both needed for a leader.
+    let votes = || cluster.status(3)["raft_voter"] == true;
+    wait::until(TIMEOUT, || "member 3 to vote in elections".into(), votes);
     cluster.kill(2);
     cluster.wait_leader();
     refuse(&cluster, &mut asker, 8);

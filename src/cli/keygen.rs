@@ -46,6 +46,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         )));
     }
     network::check_supported(&chain)?;
+    network::warn_of_missing_key_file(&chain);
     network::warn_of_algorithm(&chain, args.algorithm);
 
     let is_bls = args.algorithm == Algorithm::Bls12381;

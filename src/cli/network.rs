@@ -27,6 +27,16 @@ pub(super) fn warn_of_limits(chain: &ChainId) {
     warn(&refusal.into_iter().chain(limits).collect::<Vec<_>>());
 }
 
+/// Warns if the chain's network needs a key file, which a distributed key generation never makes.
+pub(super) fn warn_of_missing_key_file(chain: &ChainId) {
+    if let Some(Network { name, node_needs_key_file: true, .. }) = Network::find(chain) {
+        warn(&[format!(
+            "{name} needs a key file on the node, and `keygen` makes none. Do not register this \
+             key; create one on the node, and split that with `cosigner split-key`"
+        )]);
+    }
+}
+
 /// Warns if the chain's network uses another kind of key.
 pub(super) fn warn_of_algorithm(chain: &ChainId, algorithm: Algorithm) {
     if let Some(Network { name, algorithm: Some(expected), .. }) = Network::find(chain)

@@ -16,11 +16,11 @@ pub const NETWORKS: &[Network] = &[
             },
             RequiredSetting {
                 setting: Setting::RawBytes(RawBytes::SignBytes),
-                reason: "a Berachain proposal needs two signatures over raw bytes",
+                reason: "a release of beacon-kit that signs blocks remotely will need raw bytes",
             },
         ],
         limits: &["beacon-kit signs each block that it proposes with the node's key file, so the \
-                   key must stay on the node; the cosigners sign only consensus messages"],
+                   key must stay on the node"],
         node_needs_key_file: true,
         ..plain("Berachain", &["mainnet-beacon-80094", "testnet-beacon-80069"], None)
     },

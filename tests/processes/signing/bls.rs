@@ -71,6 +71,7 @@ fn members_make_a_bls_key_for_berachain_beside_an_ed25519_one() {
         let list = parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
         let key = &list.keys()[&ChainId::new(BERACHAIN).unwrap()].public_key;
         assert!(key.algorithm() == Algorithm::Bls12381 && said.contains(&key.base64()), "{said}");
+        assert!(said.contains("needs a key file on the node"), "{said}");
 
         let has_chain =
             |id: &usize| cluster.get(*id, "/status").is_some_and(|it| it.body.contains(BERACHAIN));

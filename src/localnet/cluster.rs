@@ -20,7 +20,7 @@ use crate::ops::{self, Status};
 const ELECTION: Duration = Duration::from_secs(30);
 /// How long a member may take to end before it is killed.
 const GOODBYE: Duration = Duration::from_secs(5);
-/// A directory that is always in memory.
+/// A directory that is always in memory, for a user without `XDG_RUNTIME_DIR`.
 const MEMORY: &str = "/dev/shm";
 
 /// Ends with its processes and files when it is dropped.
@@ -52,7 +52,9 @@ impl Cluster {
     pub(super) async fn start(validator: &str, key: Option<PathBuf>) -> io::Result<Self> {
         let program = std::env::current_exe().map_err(failed("this program cannot be found"))?;
         let directory = temporary(&std::env::temp_dir())?;
-        let memory = temporary(Path::new(MEMORY)).ok();
+        let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
+        let memory =
+            runtime.into_iter().chain([MEMORY.into()]).find_map(|place| temporary(&place).ok());
         let key = match key {
             Some(key) => key,
             None => {

@@ -283,7 +283,9 @@ impl ControlHandler {
     async fn drain(&self, force: bool) -> ControlReply {
         info!(force, "drain requested");
         let node = &self.node;
-        if !force {
+        let leader = if force {
+            node.raft.borrow().as_ref().and_then(|it| it.leadership().borrow().leader)
+        } else {
             let why = match node.cluster {
                 None => Some(ALONE.to_owned()),
                 Some(_) => {
@@ -293,11 +295,11 @@ impl ControlHandler {
             if let Some(why) = why {
                 return ControlReply::Failed { why };
             }
-            if let Err(why) = give_up_leadership(&node.raft).await {
-                return ControlReply::Failed { why: why.to_string() };
+            match give_up_leadership(&node.raft).await {
+                Ok(leader) => leader,
+                Err(why) => return ControlReply::Failed { why: why.to_string() },
             }
-        }
-        let leader = node.raft.borrow().as_ref().and_then(|it| it.leadership().borrow().leader);
+        };
         let leader = leader.filter(|leader| *leader != node.me);
         let connections = node.control.connections();
         let is_used = |it: &&Connection| it.state == ConnectionState::Connected;

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 use tracing::info;
 
 use super::chains::KeyFacts;
@@ -13,8 +13,11 @@ use crate::raft::{Raft, RaftError};
 use crate::signing::Snapshot;
 use crate::types::{ChainId, MemberId, name_members};
 
-/// On a busy machine an election can fail, or an answer come too late.
+/// How often a successor is looked for. On a busy machine its answer can come too late.
 const ATTEMPTS: usize = 3;
+/// How long an election may take once there is a successor. Each vote is a synchronous write, so
+/// with slow disks an election takes several terms, and this node may win one of them.
+const ELECTION: Duration = Duration::from_secs(10);
 /// How long a node that stops tries to transfer leadership. Usually this takes half a second.
 const TRANSFER: Duration = Duration::from_secs(2);
 
@@ -96,26 +99,37 @@ pub(super) fn with_findings(mut snapshot: Snapshot, findings: &[Finding]) -> Sna
     snapshot
 }
 
-/// Transfers leadership if this node leads, while it still signs.
+/// Transfers leadership if this node leads, while it still signs. Returns the member that leads
+/// instead, if one is known.
 pub(super) async fn give_up_leadership(
     raft: &watch::Receiver<Option<Raft>>,
-) -> Result<(), RaftError> {
-    let Some(raft) = raft.borrow().clone() else { return Ok(()) };
-    let mut result = Ok(());
-    for _ in 0..ATTEMPTS {
-        result = match raft.hand_over(None).await {
-            Ok(_) | Err(RaftError::NotLeader { .. }) => return Ok(()),
-            Err(why) => Err(why),
-        };
+) -> Result<Option<MemberId>, RaftError> {
+    let Some(raft) = raft.borrow().clone() else { return Ok(None) };
+    let deadline = Instant::now() + ELECTION;
+    let mut attempt = 1;
+    loop {
+        match raft.hand_over(None).await {
+            Ok(leader) => return Ok(Some(leader)),
+            Err(RaftError::NotLeader { leader }) => return Ok(leader),
+            Err(why @ RaftError::NotSucceeded { .. }) => {
+                let mut leadership = raft.leadership();
+                let _ = timeout_at(deadline, leadership.wait_for(|now| now.leader.is_some())).await;
+                // A node that no longer leads may stop, even if it does not know who does.
+                if Instant::now() >= deadline && leadership.borrow().is_leader() {
+                    return Err(why);
+                }
+            }
+            Err(why) if attempt == ATTEMPTS => return Err(why),
+            Err(_) => attempt += 1,
+        }
     }
-    result
 }
 
 /// The same for a node that stops in any case. If no other member takes over now, one is elected
 /// when this node has stopped.
 pub(super) async fn try_to_give_up_leadership(raft: &watch::Receiver<Option<Raft>>) {
     match timeout(TRANSFER, give_up_leadership(raft)).await {
-        Ok(Ok(())) => {}
+        Ok(Ok(_)) => {}
         Ok(Err(why)) => info!(%why, "leadership was not transferred"),
         Err(_) => info!("leadership was not transferred within {TRANSFER:?}"),
     }

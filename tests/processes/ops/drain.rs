@@ -70,13 +70,7 @@ fn a_member_that_leads_and_has_the_validator_is_drained_while_every_vote_is_sign
             }
             height
         });
-        // On a busy machine no other member may take over in time. The command says so, and the node goes on.
-        let mut said = drain(&cluster, drained, &[]);
-        for _ in 0..2 {
-            if String::from_utf8_lossy(&said.stderr).contains("no other member has taken over") {
-                said = drain(&cluster, drained, &[]);
-            }
-        }
+        let said = drain(&cluster, drained, &[]);
         finished.store(true, Ordering::SeqCst);
         (said, votes.join().unwrap())
     });

@@ -9,8 +9,7 @@ use cosigner::keystore::StoredKeys;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::ceremony::{self, CHAIN, Ceremony, Ended, cosigner, cosigner_told};
-use crate::support::cluster::command_of;
-use crate::support::cluster::{Cluster, Shape, binary, command};
+use crate::support::cluster::{Cluster, Shape, binary, command, command_of};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, secret};
 

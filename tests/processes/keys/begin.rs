@@ -12,18 +12,14 @@ use cosigner::types::{ChainId, Height, UnixMillis};
 use cosigner::watermark::Record;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::run;
-use crate::support::cli::told;
-use crate::support::cluster::edit;
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::cli::{run, told};
+use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
 use crate::support::findings::found;
 use crate::support::holders::{admit, all_reshare};
-use crate::support::rpc::Chain;
-use crate::support::rpc::serve;
+use crate::support::rpc::{Chain, serve};
 use crate::support::staged::{wait_proven, waits};
 use crate::support::states::Precommit;
-use crate::support::votes::signs;
-use crate::support::votes::started;
+use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, key, ports, wait};
 

@@ -8,19 +8,15 @@ use cosigner::types::{ChainId, Threshold};
 use cosigner::watermark::peek;
 
 use crate::support::asker::Asker;
-use crate::support::cli::run;
-use crate::support::cli::told;
+use crate::support::cli::{run, told};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::findings::found;
 use crate::support::holders::{leave, reload};
 use crate::support::second_chain::{SECOND, Second};
 use crate::support::service::file_key;
-use crate::support::staged::wait_proven;
-use crate::support::staged::waits;
+use crate::support::staged::{wait_proven, waits};
 use crate::support::states::Precommit;
-use crate::support::votes::signs;
-use crate::support::votes::started;
-use crate::support::votes::while_voting;
+use crate::support::votes::{signs, started, while_voting};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};
 

@@ -6,10 +6,8 @@ use std::path::Path;
 use std::process::{Child, Stdio};
 use std::time::Duration;
 
-use crate::support::cli::run;
-use crate::support::cli::told;
-use crate::support::cluster::edit;
-use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::cli::{run, told};
+use crate::support::cluster::{Cluster, Shape, command, edit};
 use crate::support::findings::found;
 use crate::support::holders::{admit, reload, wait_linked};
 use crate::support::votes::{signs, started, while_voting};

@@ -10,10 +10,8 @@ use cosigner::types::{ChainId, Threshold};
 use getrandom::SysRng;
 
 use crate::support::asker::Asker;
-use crate::support::cli::run;
-use crate::support::cli::told;
-use crate::support::cluster::edit;
-use crate::support::cluster::{CHAIN, Cluster, Shape, command};
+use crate::support::cli::{run, told};
+use crate::support::cluster::{CHAIN, Cluster, Shape, command, edit};
 use crate::support::holders::{admit, all_reshare, join, leave, reshare};
 use crate::support::states::horcrux_shard;
 use crate::support::votes::signs;

@@ -11,10 +11,8 @@ use cosigner::types::PublicKey;
 use serde_json::Value;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::said;
-use crate::support::cli::told;
-use crate::support::cluster::edit;
-use crate::support::cluster::{CHAIN, Cluster, Shape, command};
+use crate::support::cli::{said, told};
+use crate::support::cluster::{CHAIN, Cluster, Shape, command, edit};
 use crate::support::findings::{found, get};
 use crate::support::holders::{admit, reload, reshare, without_reload};
 use crate::support::wait::TIMEOUT;

@@ -10,8 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cli::told;
-use crate::support::cluster::edit;
-use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::cluster::{Cluster, Shape, command, edit};
 use crate::support::holders::{admit, all_reshare, reload, reshare, waits};
 use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;

@@ -12,9 +12,7 @@ use crate::support::asker::Asker;
 use crate::support::cli::told;
 use crate::support::cluster::{CHAIN, Shape};
 use crate::support::holders::{join, leave, reload, reshare};
-use crate::support::votes::signs;
-use crate::support::votes::started;
-use crate::support::votes::while_voting;
+use crate::support::votes::{signs, started, while_voting};
 use crate::support::{key, wait};
 
 const BERACHAIN: &str = "testnet-beacon-80069";

@@ -9,8 +9,7 @@ use std::time::Duration;
 use cosigner::privval::secret_connection::handshake;
 use serde_json::Value;
 
-use crate::support::cli::run;
-use crate::support::cli::told;
+use crate::support::cli::{run, told};
 use crate::support::cluster::{Cluster, Shape};
 use crate::support::holders::reload;
 use crate::support::process::{Process, tail};

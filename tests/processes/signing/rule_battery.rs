@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cluster::{Cluster, Shape};
-use crate::support::conformance::CHAIN;
-use crate::support::conformance::judge;
+use crate::support::conformance::{CHAIN, judge};
 use crate::support::ports;
 use cosigner::types::Algorithm;
 

@@ -249,6 +249,9 @@ fn a_key_that_waits_is_not_begun_by_the_repair_of_an_older_disk() {
     cluster.start(1);
     wait_proven(cluster, 1);
     told(cluster.home(1), &["begin", "--state-height", &LAST.to_string()], "");
+    // The command returns at the approval, and after `state raise` the node is already connected.
+    let is_lifted = || !cluster.get(1, "/readyz").unwrap().body.contains("ceiling_reached");
+    wait::until(TIMEOUT, || cluster.log(1), is_lifted);
     it.assert_begun();
 }
 

@@ -33,6 +33,7 @@ pub fn vote_until(stopped: &AtomicBool, validator: &mut Asker) -> Vec<Vote> {
         votes.push((begun, begun.elapsed()));
         thread::sleep(PAUSE);
     }
+    assert!(!votes.is_empty(), "stopped before the first vote");
     votes
 }
 

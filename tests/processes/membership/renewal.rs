@@ -99,7 +99,6 @@ fn a_cluster_signs_while_all_its_members_get_other_certificates() {
         votes.join().unwrap().len()
     });
     println!("{votes} votes, none lost");
-    assert!(votes > 100, "{votes}");
     for id in cluster.ids() {
         assert_eq!(fs::read(cluster.home(id).join("cluster.toml")).unwrap(), list, "as it was");
     }

@@ -6,8 +6,8 @@ mod prometheus;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
@@ -17,9 +17,11 @@ use cosigner::privval::{Fields, VoteKind};
 use serde_json::Value;
 
 use crate::support::asker::{Ask, Asker, Ending, KINDS, Kind};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
 use crate::support::delay::Mesh;
+use crate::support::findings::found;
 use crate::support::node::content;
+use crate::support::rpc::{Chain, serve};
 use crate::support::trace::wrapped;
 use crate::support::wait::TIMEOUT;
 use crate::support::{ports, wait};
@@ -108,11 +110,18 @@ fn every_expression_names_series_and_labels_of_a_real_scrape() {
     let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&asker.address()));
     asker.verify_with(cluster.public_key());
     // A finding has a series only while it lasts.
-    crate::support::cluster::edit(&cluster, 3, |it| {
-        it.replace("[[chain]]", "[[chain]]\nbech32_prefix = \"osmo\"")
-    });
+    edit(&cluster, 3, |it| it.replace("[[chain]]", "[[chain]]\nbech32_prefix = \"osmo\""));
+    // Compared blocks have series only with `rpc`.
+    let chain = Arc::<Mutex<Chain>>::default();
+    chain.lock().unwrap().letters.push_str("cc");
+    let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
+    for id in cluster.ids() {
+        edit(&cluster, id, |it| it.replace("[[chain]]", &format!("[[chain]]\nrpc = \"{url}\"")));
+    }
     cluster.start_all();
-    crate::support::findings::found(&cluster, 1, "settings_differ");
+    found(&cluster, 1, "settings_differ");
+    let is_compared = || cluster.status(1)["chains"][0]["compared_height"] == 1;
+    wait::until(TIMEOUT, || "the first block to be compared".into(), is_compared);
     for kind in KINDS {
         let ending = asker.ask(&Ask::new(kind, 1, [1; 32]), TIMEOUT);
         assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");

@@ -62,7 +62,7 @@ const CHAIN_DEFAULTS: &str = "\
 # privval_version = \"v1\"                 # \"v2\" where its validators run CometBFT v2
 # non_rp_extensions = false              # with v2 alone: sign vote extensions that have no replay protection
 # raw_bytes = \"off\"                      # \"sign_bytes\" or \"celestia\" if the chain signs other things with this key
-# vote_encoding = \"standard\"           # \"no_timestamp\" for Berachain's fork of CometBFT
+# vote_encoding = \"standard\"             # \"no_timestamp\" for Berachain's fork of CometBFT
 # height_jump = { most = 10000, per_second = 20 }   # how far a height may be ahead: saved up at most, earned in each second
 ";
 

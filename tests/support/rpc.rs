@@ -7,7 +7,7 @@ use std::thread;
 
 use serde_json::{Value, json};
 
-use super::cluster::CHAIN;
+use super::cluster::{CHAIN, Cluster, edit};
 
 /// What a node's RPC knows, and was asked.
 #[derive(Default)]
@@ -41,6 +41,11 @@ pub fn serve(chain: &Arc<Mutex<Chain>>, address: String) -> String {
         }
     });
     url
+}
+
+/// Sets `rpc` in a cosigner's settings.
+pub fn set_rpc(cluster: &Cluster, id: usize, url: &str) {
+    edit(cluster, id, |text| text.replace("[[chain]]", &format!("[[chain]]\nrpc = \"{url}\"")));
 }
 
 fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {

@@ -16,7 +16,7 @@ use crate::support::cli::{run, told};
 use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
 use crate::support::findings::found;
 use crate::support::holders::{admit, all_reshare};
-use crate::support::rpc::{Chain, serve};
+use crate::support::rpc::{Chain, serve, set_rpc};
 use crate::support::staged::{wait_proven, waits};
 use crate::support::states::Precommit;
 use crate::support::votes::{signs, started};
@@ -332,7 +332,7 @@ fn with_rpc(cluster: &Cluster, id: usize, letters: &str) -> Arc<Mutex<Chain>> {
     let chain = Arc::<Mutex<Chain>>::default();
     letters.clone_into(&mut chain.lock().unwrap().letters);
     let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
-    edit(cluster, id, |text| text.replace("[[chain]]", &format!("[[chain]]\nrpc = \"{url}\"")));
+    set_rpc(cluster, id, &url);
     chain
 }
 

@@ -21,7 +21,7 @@ use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
 use crate::support::delay::Mesh;
 use crate::support::findings::found;
 use crate::support::node::content;
-use crate::support::rpc::{Chain, serve};
+use crate::support::rpc::{Chain, serve, set_rpc};
 use crate::support::trace::wrapped;
 use crate::support::wait::TIMEOUT;
 use crate::support::{ports, wait};
@@ -116,7 +116,7 @@ fn every_expression_names_series_and_labels_of_a_real_scrape() {
     chain.lock().unwrap().letters.push_str("cc");
     let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
     for id in cluster.ids() {
-        edit(&cluster, id, |it| it.replace("[[chain]]", &format!("[[chain]]\nrpc = \"{url}\"")));
+        set_rpc(&cluster, id, &url);
     }
     cluster.start_all();
     found(&cluster, 1, "settings_differ");

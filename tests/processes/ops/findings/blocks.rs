@@ -2,9 +2,9 @@
 
 use std::sync::{Arc, Mutex};
 
-use super::{Day, TIMEOUT, edit, found, get, said};
+use super::{Day, TIMEOUT, found, get, said};
 use crate::support::cluster::Shape;
-use crate::support::rpc::{Chain, serve};
+use crate::support::rpc::{Chain, serve, set_rpc};
 use crate::support::wait;
 
 /// All members have `rpc`, and the first block is there.
@@ -13,9 +13,7 @@ fn begin() -> (Day, Arc<Mutex<Chain>>) {
     chain.lock().unwrap().letters.push_str("cc");
     let url = serve(&chain, hex::encode_upper(day.cluster.public_key().address()));
     for id in day.cluster.ids() {
-        edit(&day.cluster, id, |text| {
-            text.replace("[[chain]]", &format!("[[chain]]\nrpc = \"{url}\""))
-        });
+        set_rpc(&day.cluster, id, &url);
     }
     let day = day.started();
     wait_compared(&day, 1);

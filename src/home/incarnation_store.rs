@@ -20,6 +20,10 @@ const BYTES: usize = 8 + 16;
 const RECORDED: &[u8] = b"recorded:";
 /// Drawn anew by each start that the boot record has proven.
 const TAG: &[u8] = b"tag";
+/// A copy of the tag that earlier releases do not write. Their state recovery can drop a handover,
+/// so their tag proves nothing here, and the first start after them asks the other cosigners. A
+/// release that changes what a recovery must learn has to rename this key.
+const TAG_COPY: &[u8] = b"tag 2";
 /// Counts the writes of these records (8 bytes, big-endian): what the boot record holds of them.
 const SEQ: &[u8] = b"seq";
 /// There if the operator answers for this disk, for one start in one boot (`state trust-disk`): the boot's id.
@@ -42,7 +46,7 @@ pub struct StoredIncarnations {
     pub own: Incarnation,
     /// The highest recorded of each other member: share requests that name a lower one get nothing.
     pub recorded: BTreeMap<MemberId, SignedIncarnation>,
-    /// What the boot record must hold, too; `None` before the first state recovery.
+    /// What the boot record must hold, too; `None` before the first state recovery, and after another release has run.
     pub tag: Option<Tag>,
     /// How often these records were written.
     pub seq: u64,
@@ -105,7 +109,7 @@ impl IncarnationStore {
     /// This disk is proven: a new tag, and neither lost nor merely trusted any more. Durable when it
     /// returns, and only then to be written into the boot record.
     pub fn prove(&mut self, tag: &Tag) -> Result<(), StoreError> {
-        let batch = Batch::new().put(NAMESPACE, TAG, &tag.0);
+        let batch = Batch::new().put(NAMESPACE, TAG, &tag.0).put(NAMESPACE, TAG_COPY, &tag.0);
         let batch = match BootId::present() {
             Ok(boot) => put_proven_in(batch, boot),
             // Then no later start can tell that it is the first of a boot.
@@ -297,7 +301,9 @@ pub fn read_incarnations(
         let Some(known) = certificates.of(member) else { continue };
         recorded.insert(member, decode_signed_incarnation(member, &bytes)?.check(known)?);
     }
-    let tag = fixed(state, TAG, "the tag of this disk")?.map(Tag);
+    let tag_copy = fixed(state, TAG_COPY, "the tag of this disk")?;
+    let tag = fixed(state, TAG, "the tag of this disk")?;
+    let tag = tag.filter(|tag| Some(*tag) == tag_copy).map(Tag);
     let seq = fixed(state, SEQ, "how often incarnations were recorded")?;
     let seq = seq.map_or(0, u64::from_be_bytes);
     let boot = |name| fixed(state, name, "what the operator answers for");
@@ -427,6 +433,34 @@ mod tests {
         assert_eq!(read().unwrap().recorded, BTreeMap::new(), "another one has its number");
         store.commit_blocking(Batch::new().put(NAMESPACE, OWN, &[0; 23])).unwrap();
         assert!(matches!(read(), Err(IncarnationError::Damaged { found: 23, .. })));
+    }
+
+    #[test]
+    fn the_tag_of_an_earlier_release_proves_nothing() {
+        let directory = tempfile::tempdir().unwrap();
+        let store = Store::create(&directory.path().join("db")).unwrap();
+        let members = [1, 2].map(|id| Member {
+            id: MemberId::new(id).unwrap(),
+            address: format!("10.0.0.{id}:2222"),
+            certificate: Identity::generate().unwrap().pin(),
+        });
+        let certificates =
+            Certificates::first(&Cluster::new(1, members.into(), Vec::new()).unwrap());
+        let incarnation = Incarnation { number: 7, id: [3; 16] };
+        store.commit_blocking(put_incarnation(Batch::new(), incarnation)).unwrap();
+        let read = || read_incarnations(&store, &certificates).unwrap();
+        let earlier_release_starts = |tag: u8| {
+            store.commit_blocking(Batch::new().put(NAMESPACE, TAG, &[tag; 16])).unwrap();
+        };
+
+        earlier_release_starts(5);
+        assert_eq!(read().tag, None, "after an upgrade");
+
+        IncarnationStore::new(store.clone(), &read()).prove(&Tag([6; 16])).unwrap();
+        assert_eq!(read().tag, Some(Tag([6; 16])));
+
+        earlier_release_starts(7);
+        assert_eq!(read().tag, None, "after a downgrade and another upgrade");
     }
 
     #[test]

@@ -36,7 +36,7 @@ use extension_cache::ExtensionCache;
 use nonce_pool::NoncePool;
 pub use nonce_pool::POOL_TARGET;
 pub use pending_response::{Caller, Evidence, PendingResponse, ReadyResponse};
-pub use raw_shares::{RawReadyResponse, RawWork};
+pub use raw_shares::{RawDenial, RawReadyResponse, RawWork};
 use work::Spent;
 pub use work::Work;
 

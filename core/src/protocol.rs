@@ -231,7 +231,7 @@ pub enum Failure {
     OtherSetup,
     /// The request is invalid.
     Malformed,
-    /// The watermark could not be written.
+    /// The watermark could not be written, or raw bytes were requested of a key that is not active.
     State,
     /// Too many requests are open.
     Busy,

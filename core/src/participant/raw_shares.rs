@@ -10,7 +10,7 @@ use tracing::debug;
 
 use super::pending_response::Caller;
 use super::work::Spent;
-use super::{Participant, preconditions};
+use super::{ChainState, Participant, preconditions};
 use crate::key::ChainKey;
 use crate::privval::{RawAllowed, RawMessage, RawRefused};
 use crate::protocol::{Failure, RawAnswer, RawAnswerBody, RawShareRequest, SessionId};
@@ -19,6 +19,17 @@ use crate::types::{ChainId, MemberId};
 
 /// Most requests for raw bytes that may wait to be computed. Further ones are refused as busy.
 const MOST_WAITING: usize = 8;
+
+/// Why a cosigner does not sign raw bytes.
+#[derive(Debug, thiserror::Error)]
+pub enum RawDenial {
+    /// Another signer may be using the key.
+    #[error("raw bytes are not signed while the key is staged or handed over")]
+    KeyInactive,
+    /// The chain's settings or the bytes themselves forbid it.
+    #[error(transparent)]
+    Bytes(#[from] RawRefused),
+}
 
 /// Spent nonces, and the raw bytes to sign with them.
 pub struct RawWork {
@@ -49,15 +60,24 @@ impl RawReadyResponse {
     }
 }
 
+impl ChainState {
+    fn allow_raw(&self, message: &RawMessage) -> Result<RawAllowed, RawDenial> {
+        if self.record.elsewhere().is_some() {
+            return Err(RawDenial::KeyInactive);
+        }
+        Ok(RawAllowed::new(&self.key.chain, &self.key.dialect, message)?)
+    }
+}
+
 impl Participant {
-    /// Checks raw bytes against this member's own settings. `None` if it does not serve the chain.
+    /// Checks raw bytes against the key's state and this cosigner's own settings. `None` if it does
+    /// not serve the chain.
     pub fn allow_raw(
         &self,
         chain: &ChainId,
         message: &RawMessage,
-    ) -> Option<Result<RawAllowed, RawRefused>> {
-        let state = self.chains.get(chain)?;
-        Some(RawAllowed::new(chain, &state.key.dialect, message))
+    ) -> Option<Result<RawAllowed, RawDenial>> {
+        Some(self.chains.get(chain)?.allow_raw(message))
     }
 
     /// Checks a request for raw bytes. `waiting` is the number of requests that are already
@@ -90,8 +110,11 @@ impl Participant {
         if waiting >= MOST_WAITING {
             return Err(failure(Failure::Busy));
         }
-        let allowed = RawAllowed::new(&request.chain, &state.key.dialect, &request.message)
-            .map_err(|why| answer(RawAnswerBody::Refused(why.to_string())))?;
+        let allowed = state.allow_raw(&request.message).map_err(|denial| match denial {
+            // An honest coordinator cannot know this, so it must not count as misbehaviour.
+            RawDenial::KeyInactive => failure(Failure::State),
+            RawDenial::Bytes(refused) => answer(RawAnswerBody::Refused(refused.to_string())),
+        })?;
         Ok(RawWork {
             _state_current: state_current,
             caller,

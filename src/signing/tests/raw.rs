@@ -13,8 +13,9 @@ use crate::protocol::{
     AnswerBody, Failure, Message, RawAnswer, RawAnswerBody, RawShareRequest, SessionId,
     ShareRequest, Signer, SigningSet,
 };
-use crate::signing::{RawReply, RawVerdict, Verdict};
-use crate::types::{ChainId, MemberId, SetupHash};
+use crate::signing::{Input, RawReply, RawVerdict, Verdict};
+use crate::types::{ChainId, MemberId, SetupHash, UnixMillis};
+use crate::watermark::{Elsewhere, Record};
 
 const ON: Dialect = Dialect {
     version: crate::privval::Version::V1,
@@ -159,6 +160,35 @@ fn says_to_ask_again_where_a_member_that_is_away_may_have_it_on() {
     });
     cluster.kill(id(5));
     not_now(cluster.answer_raw(id(1), plain(b"hello, world")));
+}
+
+/// Has a cosigner learn from the two others that they have this record.
+fn learn(cluster: &mut Cluster, member: u64, record: &Record) {
+    let records = vec![record.clone(); 2];
+    cluster.input(id(member), Input::TakeOver { chain: chain(), records, lowest: 0 });
+    cluster.run();
+}
+
+#[test]
+fn a_key_that_is_staged_or_handed_over_signs_no_raw_bytes() {
+    let staged = Record::before_begin(UnixMillis(1));
+    let handed_over =
+        Record::never_signed(UnixMillis(1)).with_elsewhere(Some(Elsewhere::HandedOver));
+    for record in [staged, handed_over] {
+        for mut cluster in [on(), Cluster::bls(2, 3, |_| ON), Cluster::whole_speaking(3, |_| ON)] {
+            learn(&mut cluster, 1, &record);
+            let reason = refused(cluster.answer_raw(id(1), plain(b"hello, world")));
+            assert!(reason.contains("staged or handed over"), "{reason}");
+        }
+
+        // A coordinator whose own key is active gets no share either.
+        let mut cluster = on();
+        learn(&mut cluster, 2, &record);
+        learn(&mut cluster, 3, &record);
+        let (asked, request) = orders_in_flight(&mut cluster, plain(b"hello, world")).remove(0);
+        let answer = answer_to(&mut cluster, asked, request);
+        assert!(matches!(answer, RawAnswerBody::Failed(Failure::State)), "{answer:?}");
+    }
 }
 
 #[test]

@@ -83,13 +83,18 @@ pub(super) fn decode_answer(
         }
         Body::Given(given) => {
             at_most("known watermarks", MAX_KNOWN_WATERMARKS, given.watermarks.len())?;
-            let watermarks = given.watermarks.into_iter().map(decode_watermark);
+            let signers = decode_signers(given.signers);
+            // Only 0.2.0 and earlier releases name no present members.
+            let is_legacy = signers.present.is_empty();
+            let watermarks = given.watermarks.into_iter().map(|known| {
+                decode_watermark(if is_legacy { from_legacy_watermark(known) } else { known })
+            });
             let (incarnations, replaced) = reported_incarnations(given.incarnations, certificates)?;
             RecoveryBody::Given {
                 incarnation: decode_incarnation(given.incarnation)?,
                 watermarks: watermarks.collect::<Result<_, _>>()?,
                 incarnations,
-                signers: decode_signers(given.signers),
+                signers,
                 replaced,
             }
         }
@@ -167,6 +172,14 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
         idle: known.is_idle,
         mark,
     }
+}
+
+/// Releases up to 0.2.0 read the file of an inactive key as a ceiling of 1, and report it so. Adopted
+/// as a ceiling, that would outlast the key's activation and deny every vote.
+fn from_legacy_watermark(known: pb::KnownWatermark) -> pb::KnownWatermark {
+    let is_inactive = known.ceiling == Height::FIRST.get();
+    let left_out = is_inactive.then_some(pb::Elsewhere { ceiling: 0, left_out: true });
+    pb::KnownWatermark { elsewhere: known.elsewhere.or(left_out), ..known }
 }
 
 fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireError> {

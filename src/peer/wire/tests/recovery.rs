@@ -7,7 +7,7 @@ use crate::protocol::Identity;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, Standing};
 use crate::protocol::{MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError};
 use crate::types::{Cluster, Member};
-use crate::watermark::Mark;
+use crate::watermark::{Elsewhere, Mark};
 
 /// As many as a cluster can have, and one more that is in none.
 static IDENTITIES: LazyLock<Vec<Identity>> =
@@ -141,6 +141,23 @@ fn answered(change: impl FnOnce(&mut pb::Given)) -> Result<RecoveryBody, WireErr
         Message::RecoveryAnswer(answer) => Ok(answer.body),
         other => panic!("an answer to a state recovery, not {other:?}"),
     }
+}
+
+#[test]
+fn a_ceiling_of_1_from_0_2_0_means_that_the_key_is_inactive() {
+    let limits = |ceiling: i64, signers: u32| {
+        let body = answered(|given| {
+            given.watermarks[0].ceiling = ceiling;
+            given.signers = signers;
+        });
+        let Ok(RecoveryBody::Given { watermarks, .. }) = body else { panic!("{body:?}") };
+        (watermarks[0].ceiling.map(Height::get), watermarks[0].elsewhere)
+    };
+    let (legacy, current) = (0b1110, 0b1110 << 16 | 0b1110);
+
+    assert_eq!(limits(1, legacy), (None, Some(Elsewhere::LeftOut)));
+    assert_eq!(limits(2, legacy), (Some(2), None));
+    assert_eq!(limits(1, current), (Some(1), None));
 }
 
 fn reported(incarnations: Vec<pb::SignedIncarnation>) -> Vec<SignedIncarnation> {

@@ -87,7 +87,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         ));
     }
     // In a script, the command itself is the operator's word.
-    approve(home, chain, last, !io::stdin().is_terminal()).map(|unheard| warn_of(&unheard))
+    approve(home, chain, &key, last, !io::stdin().is_terminal()).map(|unheard| warn_of(&unheard))
 }
 
 impl Args {
@@ -203,13 +203,14 @@ pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> 
     if !has_begun {
         check_blocks(home, &chain, &key, last.hrs, None, false)?;
     }
-    approve(home, chain, last, yes).map(|_| true)
+    approve(home, chain, &key, last, yes).map(|_| true)
 }
 
 /// Returns the holders that have not answered.
 fn approve(
     home: &Home,
     chain: ChainId,
+    key: &PublicKey,
     last: LastSigned,
     yes: bool,
 ) -> Result<Vec<MemberId>, Failure> {
@@ -223,6 +224,7 @@ fn approve(
             last.hrs
         )),
     }
+    warn_of_ceiling(home, &chain, key);
     if !yes
         && !is_confirmed(
             "Has the old signer signed nothing later, and does it stand still for good?",
@@ -251,6 +253,18 @@ fn approve(
         ),
     })?;
     Ok(unheard)
+}
+
+/// Activating a key does not remove a ceiling that was set before its handover.
+fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
+    let stored = peek(&home.watermarks(), chain, &key.id());
+    if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.set_ceiling()) {
+        note(format_args!(
+            "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
+             denied. To remove it, stop all cosigners, run `cosigner state ceiling --chain-id \
+             {chain} --clear` on each, and start them again"
+        ));
+    }
 }
 
 /// Of a state that comes after the chain has begun with an earlier one. Fails while other cosigners may still stand there.

@@ -184,16 +184,18 @@ fn as_json(
 }
 
 fn as_text(stored: &Stored) -> String {
-    if stored.record.awaits_begin() {
-        return format!("chain {}, key {}\n  {AWAITS_BEGIN}\n", stored.chain, stored.key);
+    let Stored { chain, key, record, .. } = stored;
+    let mut lines = vec![format!("chain {chain}, key {key}")];
+    if record.awaits_begin() {
+        lines.push(AWAITS_BEGIN.to_owned());
+    } else {
+        lines.push(described(record.mark()));
+        lines.extend(record.elsewhere().map(|_| HANDED_OVER.to_owned()));
     }
-    let mark = described(stored.record.mark());
-    let ceiling =
-        stored.record.ceiling().map(|ceiling| match stored.record.elsewhere().is_some() {
-            true => format!("  {HANDED_OVER}\n"),
-            false => format!("  ceiling {ceiling}, nothing above this height is signed\n"),
-        });
-    format!("chain {}, key {}\n  {mark}\n{}", stored.chain, stored.key, ceiling.unwrap_or_default())
+    if let Some(ceiling) = record.set_ceiling() {
+        lines.push(format!("ceiling {ceiling}, nothing above this height is signed"));
+    }
+    lines.join("\n  ") + "\n"
 }
 
 /// A watermark for people, and whether its content is known.

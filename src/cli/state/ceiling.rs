@@ -50,7 +50,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
     let stored = peek(&home.watermarks(), chain, &key.id()).ok();
-    if stored.as_ref().is_some_and(|it| it.record.elsewhere().is_some()) {
+    let inactive = stored.as_ref().map(|it| &it.record).filter(|it| it.elsewhere().is_some());
+    let is_inactive = inactive.is_some();
+    // An inactive key passes its ceiling on to the other cosigners, so that must be removable.
+    if inactive.is_some_and(|record| args.height.is_some() || record.set_ceiling().is_none()) {
         return Err(Failure::refused(format!(
             "chain {chain}: {HANDED_OVER}. A ceiling says nothing of that: nothing was changed"
         )));
@@ -58,10 +61,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let has_ceiling = |other: &Stored| other.record.set_ceiling().is_some();
     check_meant(home, args.chain_id.as_ref(), chain, has_ceiling)?;
     // `None` is no ceiling, the highest that there is.
-    let lifts =
-        |record: &Record| record.ceiling().is_some_and(|it| args.height.is_none_or(|new| new > it));
+    let lifts = |record: &Record| {
+        record.set_ceiling().is_some_and(|it| args.height.is_none_or(|new| new > it))
+    };
     if let Some(Stored { record, .. }) = stored.filter(|it| lifts(&it.record)) {
-        let ceiling = record.ceiling().and_then(|it| Record::floor(it, now()).hrs());
+        let ceiling = record.set_ceiling().and_then(|it| Record::floor(it, now()).hrs());
         check_votes_seen(home, &taken, (chain, &key.id()), record.hrs().max(ceiling))?;
     }
     let record = writing(home, &taken, || {
@@ -73,7 +77,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let mut text = format!(
         "chain {chain}: {}\nceiling before: {}\nceiling now: {}\n",
         words(record.hrs()),
-        named(record.ceiling()),
+        named(record.set_ceiling()),
         named(args.height),
     );
     let signed = record.hrs().map(|hrs| hrs.height);
@@ -81,6 +85,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         text.push_str(
             "WARNING: the watermark is above it, so this cosigner signs nothing at all any more. The next signer must not begin \
              right above this ceiling: it would sign again what was signed since. Give it a height that the chain has not reached.\n",
+        );
+    }
+    if is_inactive {
+        text.push_str(
+            "The key is still inactive. `cosigner state show` says how to activate it.\n",
         );
     }
     text.push_str(if_member(&taken, ASKS_NEXT));

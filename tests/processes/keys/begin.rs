@@ -446,6 +446,42 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     signs(&mut asker, 45);
 }
 
+#[test]
+fn a_ceiling_from_before_a_handover_is_shown_and_can_be_removed() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    signs(&mut asker, 5);
+    cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
+    for id in cluster.ids() {
+        told(cluster.home(id), &["state", "ceiling", "--height", "10"], "");
+        told(cluster.home(id), &["state", "export", "--disk-is-never-restored"], "");
+    }
+    let shown = told(cluster.home(1), &["state", "show"], "");
+    assert!(shown.contains("handed over") && shown.contains("ceiling 10"), "{shown}");
+
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+    let output = told(cluster.home(1), &["begin", "--state-height", "40"], "");
+    assert!(output.contains("has a ceiling of 10"), "{output}");
+
+    cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
+    for id in cluster.ids() {
+        told(cluster.home(id), &["state", "ceiling", "--clear"], "");
+        let shown = told(cluster.home(id), &["state", "show"], "");
+        assert!(shown.contains("handed over") && !shown.contains("ceiling"), "{shown}");
+        let (code, output) = run(cluster.home(id), &["state", "ceiling", "--clear"], "");
+        assert_eq!(code, 3, "clearing a ceiling does not end a handover: {output}");
+    }
+
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
+    for id in cluster.ids() {
+        let output = told(cluster.home(id), &["begin", "--state-height", "40"], "");
+        assert!(!output.contains("ceiling"), "{output}");
+    }
+    cluster.wait_all_ready();
+    signs(&mut asker, 41);
+}
+
 /// Of a precommit, without sign bytes.
 fn state_at(height: i64) -> String {
     format!(r#"{{"height":"{height}","round":0,"step":3}}"#)

@@ -30,7 +30,9 @@ use crate::state_current::StateCurrent;
 use crate::types::{
     ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, always_meet,
 };
-use crate::watermark::{Decision, Denial, JumpLimit, ObservedHeight, Record, Watermarked, decide};
+use crate::watermark::{
+    Decision, Denial, JumpLimit, ObservedHeight, Record, Transition, Watermarked, decide,
+};
 pub use approvals::Approving;
 use extension_cache::ExtensionCache;
 use nonce_pool::NoncePool;
@@ -85,7 +87,7 @@ pub struct Participant {
 /// compute meanwhile.
 pub struct Admission {
     /// The record to write. `None` if the watermark covers these fields, or a write in flight will.
-    pub write: Option<Record>,
+    pub write: Option<Transition>,
     /// The shares to compute.
     pub work: Work,
 }
@@ -528,7 +530,7 @@ impl ChainState {
         fields: &Fields,
         extension: Option<&Extension>,
         now: UnixMillis,
-    ) -> Result<Option<Record>, Denial> {
+    ) -> Result<Option<Transition>, Denial> {
         let hrs = fields.hrs();
         let digest = extension.map(Extension::digest);
         if digest.is_some_and(|digest| self.extensions.is_too_many(hrs, &digest)) {
@@ -537,7 +539,7 @@ impl ChainState {
         let write = match self.decide(fields, now)? {
             Decision::Advance(record) => {
                 self.record = (*record).clone();
-                Some(*record)
+                Some(Transition::of_vote(*record))
             }
             Decision::Again => None,
         };

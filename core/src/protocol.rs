@@ -343,10 +343,9 @@ impl KnownWatermark {
 
     /// The same for [`crate::watermark::merge_records`].
     pub fn told(&self, now: UnixMillis) -> Told {
-        let mark = self.mark.clone();
-        let record = mark.map_or(Record::never_signed(now), |mark| Record::at_mark(mark, now));
-        let record = record.with_ceiling(self.ceiling).with_lowest(self.lowest);
-        Told { record: record.with_elsewhere(self.elsewhere), is_served: !self.is_idle }
+        let record =
+            Record::reported(self.mark.clone(), self.ceiling, self.elsewhere, self.lowest, now);
+        Told { record, is_served: !self.is_idle }
     }
 }
 

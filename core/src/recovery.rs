@@ -14,7 +14,7 @@ use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, MustAsk};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{JumpLimit, Mark, Record};
+use crate::watermark::{JumpLimit, Mark, Transition};
 use answers::RecoveryAnswers;
 pub use answers::{PassedOver, Progress};
 pub use unserved::{UnconfiguredChain, UnservedChains, UnservedKey};
@@ -34,9 +34,9 @@ pub struct Adopted {
     /// Gives the receipt when that is done.
     pub adoption: Adoption,
     /// The records of chains that are served.
-    pub served: Vec<(ChainId, Record)>,
+    pub served: Vec<(ChainId, Transition)>,
     /// Those of other chains.
-    pub unserved: Vec<(ChainId, KeyId, Record)>,
+    pub unserved: Vec<(ChainId, KeyId, Transition)>,
 }
 
 /// Why a recovery adopts nothing yet.
@@ -125,7 +125,7 @@ impl Recovery {
         let keys = own.keys().into_iter();
         let merged =
             |(chain, key)| own.merge(&chain, &told(&chain, &key), 0, now).map(|it| (chain, it));
-        let served: Vec<(ChainId, Record)> = keys.filter_map(merged).collect();
+        let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();
         let mut reported = answers.reported_chains();
         reported.retain(|(chain, key)| own.key_id(chain) != Some(*key));
         let unserved = unserved.merge(reported, told, now);

@@ -5,6 +5,12 @@
 //! The [`Watermarked`] receipt proves that (I3), and only the file can create one. The
 //! [`BootRecord`] shows whether the disk has gone back in time; in that case [`merge`] computes the
 //! new record from the peers' answers (I8). Signatures are not kept here.
+//!
+//! A record also holds the [`KeyState`], which says whether the key may be used at all. It changes
+//! through [`transition`]. The setters of [`Record`] and the methods that write a bare record are
+//! part of the released library, so they stay public; `clippy.toml` forbids them outside this module.
+
+#![allow(clippy::disallowed_methods)]
 
 mod boot_record;
 #[cfg(test)]
@@ -17,6 +23,7 @@ mod file;
 #[cfg(test)]
 mod file_tests;
 mod inspect;
+mod key_state;
 mod merge;
 mod observed_height;
 mod pair;
@@ -28,6 +35,7 @@ mod rule_tests;
 mod slot;
 #[cfg(test)]
 mod slot_tests;
+mod transition;
 
 pub use boot_record::{
     BootId, BootRecord, BootRecordContent, BootRecordError, BootRecordLock, BootRecordSlot,
@@ -39,10 +47,12 @@ pub use fault::{Fault, FileError};
 pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};
 pub use inspect::{list, peek};
+pub use key_state::{KeyState, KeyUse};
 pub use merge::{Told, has_unconfirmed_limit, highest, merge, merge_records};
 pub use observed_height::ObservedHeight;
 pub use rule::{Decision, Elsewhere, JumpLimit, MAX_CREDIT, Mark, Record, decide};
 pub use slot::{SLOT_BYTES, Stored, file_name};
+pub use transition::{Event, FileCondition, Refusal, Reports, Transition, transition};
 
 // Their names in 0.1.0.
 #[doc(hidden)]

@@ -108,13 +108,13 @@ impl<'h> RunningMember<'h> {
         let given = key.first.map_or(Past::Nothing, Past::of);
         match (given == Past::ToldLater, recorded.awaits_begin()) {
             (true, true) => return Ok(()),
-            (false, false) if given <= Past::of(&recorded) && recorded.elsewhere().is_none() => {
+            (false, false) if given <= Past::of(&recorded) && recorded.state().is_active() => {
                 return Ok(());
             }
             (false, false) => {}
             (is_later, _) => {
                 let next = match is_later {
-                    true if recorded.elsewhere().is_some() => {
+                    true if !recorded.state().is_active() => {
                         "it was handed over: to take it back, stop the other signer for good, and give its state to `cosigner begin`"
                     }
                     true => {

@@ -244,7 +244,7 @@ fn summary_of_unserved(loaded: &Loaded, text: &mut String) {
             "chain {chain}: not served by this node, there is no [[chain]] for it in cosigner.toml"
         );
         let stored = peek(&loaded.home.watermarks(), chain, &key.public_key.id());
-        if stored.is_ok_and(|it| it.record.elsewhere().is_none()) {
+        if stored.is_ok_and(|it| it.record.state().is_active()) {
             text.push_str(
                 "  NOT handed over yet: start this node before another signer uses the key\n",
             );

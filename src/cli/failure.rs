@@ -13,7 +13,7 @@ use crate::keystore::KeystoreError;
 use crate::node::NodeError;
 use crate::service;
 use crate::store::StoreError;
-use crate::watermark::{Fault, FileError};
+use crate::watermark::{Fault, FileError, Refusal};
 
 /// Exit codes of a command that did not do what it was asked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -111,6 +111,12 @@ impl From<KeystoreError> for Failure {
 impl From<FileError> for Failure {
     fn from(error: FileError) -> Self {
         Self::refused_unless_full(&error)
+    }
+}
+
+impl From<Refusal> for Failure {
+    fn from(refusal: Refusal) -> Self {
+        Self::refused(refusal)
     }
 }
 

@@ -95,7 +95,7 @@ impl Past {
 
     /// Whether a record permits nothing of it.
     pub fn is_covered_by(self, record: &Record) -> bool {
-        record.elsewhere().is_some() || Self::of(record) >= self
+        !record.state().is_active() || Self::of(record) >= self
     }
 
     /// The record that the key begins with. `known` may have what was signed last.

@@ -255,7 +255,7 @@ impl ApprovedStates {
 
     /// What this member tells another. `is_able`: nothing but its record could keep it from signing.
     pub fn reply(&self, chain: &ChainId, key: KeyId, own: Record, is_able: bool) -> BeginReply {
-        let (has_begun, last_known) = (own.elsewhere().is_none(), last_known(Some(&own)));
+        let (has_begun, last_known) = (own.state().is_active(), last_known(Some(&own)));
         let signs = is_able && has_begun;
         let approved = self.0.get(chain).filter(|it| signs || !it.is_used);
         let stored = Stored { chain: chain.clone(), key, seq: 0, record: own };

@@ -85,7 +85,7 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
             format!("chain {id} is at {height}, and its key waits for `cosigner begin`"),
         );
     }
-    if record.elsewhere().is_some() {
+    if !record.state().is_active() {
         return Finding::problem(
             CHAIN,
             format!(

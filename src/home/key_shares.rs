@@ -17,8 +17,8 @@ use crate::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, always_meet,
 };
 use crate::watermark::{
-    Elsewhere, Fault, Record, Stored, Told, WatermarkFile, file_name, merge, merge_records, peek,
-    sequence_at,
+    Event, Fault, Record, Stored, Transition, WatermarkFile, file_name, peek, sequence_at,
+    transition,
 };
 
 /// The shares of a chain's key: that in force, its place in the member list, and all generations where there are several.
@@ -238,7 +238,7 @@ impl KeyShares<'_> {
         let last = self.keystore.last_in_force(&key.chain, &key.public_key).map_err(text)?;
         // Of a key that was whole there is no share, only its watermark. If that still waits, `begin` would lift it for older lists, too.
         let stored = recorded(self.home, &key.chain, &key.public_key.id())?;
-        let is_out = |Stored { record, .. }| record.elsewhere().is_some();
+        let is_out = |Stored { record, .. }| !record.state().is_active();
         let has_left = last.is_some() || (key.threshold.is_none() && stored.is_some_and(is_out));
         if !has_left || (cluster.name().is_none() && last <= Some(key.generation)) {
             return Ok(());
@@ -288,7 +288,7 @@ impl KeyShares<'_> {
             return Ok(None);
         }
         // Those who held the key have taken its chain out: another signer may have it.
-        let is_out = |Stored { record, .. }| record.elsewhere().is_some() && !record.awaits_begin();
+        let is_out = |Stored { record, .. }| !record.state().is_active() && !record.awaits_begin();
         if cluster.keys().contains_key(chain)
             && recorded(self.home, chain, &key_id)?.is_some_and(is_out)
         {
@@ -338,18 +338,12 @@ impl KeyShares<'_> {
         let threshold = listed.threshold.ok_or_else(|| none(chain))?;
         let key = listed.public_key.id();
         let own = recorded(self.home, chain, &key)?.map(|stored| stored.record);
-        // Before its first share, this member cannot have left the chain out itself: it goes by what the holders have done.
         let has_share = self.keystore.has_share(chain).map_err(text)?;
-        let told = records
-            .iter()
-            .map(|it| Told::by_holder(it.clone(), own.as_ref().filter(|_| has_share)));
-        let told: Vec<Told> = told.collect();
-        let merged = merge_records(own.as_ref(), &told, threshold, now);
-        let record = merged.or_else(|| own.clone()).unwrap_or_else(|| Record::never_signed(now));
-        let record = record.with_lowest(lowest);
+        let event = Event::JoinHolders { records, threshold, lowest, has_share };
+        let next = transition(own.as_ref(), event, now).map_err(text)?;
         match own {
-            Some(_) => self.write_watermark(chain, &key, &record),
-            None => self.create_watermark(chain, &key, &record, now),
+            Some(_) => self.write_watermark(chain, &key, &next),
+            None => self.create_watermark(chain, &key, next.record(), now),
         }
     }
 
@@ -371,15 +365,13 @@ impl KeyShares<'_> {
         let Some(Stored { record: own, .. }) = recorded(self.home, chain, &key)? else {
             return self.create_watermark(chain, &key, first, now);
         };
-        // Nobody has taken out a key that gets its first shares: this member has only heard of it before it had it. But a state from
-        // before what it has heard is not the last one.
-        let is_left_out = listed.generation == 1 && own.elsewhere() == Some(Elsewhere::LeftOut);
-        let kept = own.elsewhere().filter(|_| !is_left_out || first.hrs() < own.hrs());
-        let merged = merge(Some(&own), [first.mark()], now).unwrap_or_else(|| own.clone());
-        let record = merged
-            .with_elsewhere(kept.or(first.elsewhere()))
-            .with_lowest(lowest_of_first_share(cluster, listed));
-        if record == own { Ok(()) } else { self.write_watermark(chain, &key, &record) }
+        let event = Event::AddKey {
+            first,
+            is_first_generation: listed.generation == 1,
+            lowest: lowest_of_first_share(cluster, listed),
+        };
+        let next = transition(Some(&own), event, now).map_err(text)?;
+        if *next.record() == own { Ok(()) } else { self.write_watermark(chain, &key, &next) }
     }
 
     /// It counts its writes from now, so that the file of another member does not fit this one's boot record (I8).
@@ -394,10 +386,15 @@ impl KeyShares<'_> {
             .map_err(text)
     }
 
-    fn write_watermark(&self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), String> {
+    fn write_watermark(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        next: &Transition,
+    ) -> Result<(), String> {
         let opened = WatermarkFile::open(&self.home.watermarks(), chain, key);
         let (mut file, ..) = opened.map_err(text)?;
-        file.write(record).map(drop).map_err(text)
+        file.commit(next).map(drop).map_err(text)
     }
 
     fn serve_from_next_start(&self, chain: &ChainId, tables: Option<&str>) -> Result<(), String> {

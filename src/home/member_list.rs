@@ -123,7 +123,7 @@ fn has_ended(home: &Home, key: &ClusterKey) -> bool {
     let is_out = settings.is_ok_and(|settings| settings.chains.iter().all(|it| it.id != key.chain));
     is_out
         && match peek(&home.watermarks(), &key.chain, &key.public_key.id()) {
-            Ok(stored) => stored.record.elsewhere().is_some(),
+            Ok(stored) => !stored.record.state().is_active(),
             Err(why) => matches!(why.fault, Fault::Missing),
         }
 }

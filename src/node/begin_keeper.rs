@@ -24,7 +24,7 @@ use crate::history::History;
 use crate::home::Home;
 use crate::signing::{ChainSnapshot, Input, Starting};
 use crate::types::{ChainId, KeyId, MemberId, Threshold};
-use crate::watermark::{Record, file_name, peek};
+use crate::watermark::{KeyUse, Record, file_name, peek};
 
 /// How often the others are asked while a chain waits.
 const LOOK_AGAIN: Duration = Duration::from_millis(250);
@@ -115,7 +115,7 @@ pub(super) struct BeginKeeper {
 }
 
 fn waits(chain: &ChainSnapshot) -> bool {
-    chain.record.as_ref().is_some_and(|record| record.elsewhere().is_some())
+    chain.record.as_ref().is_some_and(|record| !record.state().is_active())
 }
 
 fn needed(chain: &ChainSnapshot) -> u16 {
@@ -131,8 +131,9 @@ impl BeginKeeper {
         history: &History,
         others: Option<OtherMembers>,
     ) -> Arc<Self> {
+        let may_not_dial = |record: &Record| !record.state().permits(KeyUse::Dial);
         let waiting =
-            chains.clone().filter(|it| it.record.as_ref().is_some_and(Record::awaits_begin));
+            chains.clone().filter(|chain| chain.record.as_ref().is_some_and(may_not_dial));
         let waiting: BTreeSet<ChainId> = waiting.map(|it| it.key.chain.clone()).collect();
         for chain in &waiting {
             info!(%chain, "holds the key, and waits for `cosigner begin`: no validator of the chain is dialled");

@@ -57,7 +57,7 @@ fn able(chain: &ChainId, snapshot: &Snapshot) -> BTreeSet<MemberId> {
 fn obstacle_of(chain: &ChainId, key: &KeyFacts, snapshot: &Snapshot) -> Option<String> {
     let own = snapshot.chains.get(chain).and_then(|own| own.record.as_ref());
     // It is handed over, or waits for its old signer: this node gives nothing that could be missed.
-    if own.is_some_and(|record| record.elsewhere().is_some()) {
+    if own.is_some_and(|record| !record.state().is_active()) {
         return None;
     }
     let (others, able) = (&snapshot.reachable, able(chain, snapshot));

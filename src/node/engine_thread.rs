@@ -23,7 +23,7 @@ use crate::protocol::LinkId;
 use crate::signing::{Conclusion, Effect, Engine, Input, RawReply, RawVerdict, Verdict};
 use crate::types::{ChainId, MemberId};
 use crate::validator::Control;
-use crate::watermark::Record;
+use crate::watermark::Transition;
 
 /// Messages handled in a row before the sockets are polled again, so that a burst from one member
 /// does not starve the others.
@@ -55,7 +55,7 @@ pub(super) struct EngineThread {
     deferred_work: DeferredWork,
     control: Control,
     /// Watermark writes of this member. They begin after the messages were handed to their links.
-    writes: Vec<(ChainId, Record)>,
+    writes: Vec<(ChainId, Transition)>,
     has_sent: bool,
 }
 
@@ -169,9 +169,9 @@ impl EngineThread {
             }
             let writes = std::mem::take(&mut self.writes);
             let has_written = !writes.is_empty();
-            for (chain, record) in writes {
+            for (chain, transition) in writes {
                 steps::reached("write begun");
-                let written = self.threads.writers.get(&chain).is_some_and(|w| w.write(record));
+                let written = self.threads.writers.get(&chain).is_some_and(|w| w.write(transition));
                 if !written {
                     self.input(Input::WriteFailed { chain });
                 }
@@ -331,7 +331,7 @@ impl EngineThread {
                         debug!(%why, "not sent");
                     }
                 }
-                Effect::Write { chain, record } => self.writes.push((chain, record)),
+                Effect::Write { chain, transition } => self.writes.push((chain, transition)),
                 Effect::StoreIncarnation(incarnation) => self.keep(Task::Store(incarnation)),
                 Effect::BeginIncarnation { number } => self.keep(Task::Begin { number }),
                 Effect::Adopt { incarnations, unconfigured_chains } => {

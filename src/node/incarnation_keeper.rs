@@ -21,7 +21,7 @@ use crate::protocol::{Identity, SignedIncarnation};
 use crate::signing::{Input, Start};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId};
 use crate::watermark::{
-    Elsewhere, Fault, FileError, Opened, Record, Tag, WatermarkFile, merge, sequence_at,
+    self, Fault, FileError, Opened, Record, Tag, Transition, WatermarkFile, sequence_at, transition,
 };
 
 /// What the engine asks this thread to store.
@@ -32,7 +32,7 @@ pub(super) enum Task {
     },
     Adopt {
         incarnations: Vec<SignedIncarnation>,
-        unconfigured_chains: Vec<(ChainId, KeyId, Record)>,
+        unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },
     Prove,
     /// These members have left, or others have got their numbers.
@@ -170,10 +170,10 @@ impl Keeping {
     fn merge(
         &mut self,
         incarnations: &[SignedIncarnation],
-        unconfigured_chains: Vec<(ChainId, KeyId, Record)>,
+        unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     ) -> Result<(), KeepError> {
-        for (chain, key, record) in unconfigured_chains {
-            adopt_unconfigured_chain(&self.boot_record.watermarks, &chain, &key, record)?;
+        for (chain, key, learnt) in unconfigured_chains {
+            adopt_unconfigured_chain(&self.boot_record.watermarks, &chain, &key, &learnt)?;
         }
         Ok(self.incarnation_store.record(incarnations)?)
     }
@@ -202,31 +202,25 @@ fn adopt_unconfigured_chain(
     dir: &Path,
     chain: &ChainId,
     key: &KeyId,
-    found: Record,
-) -> Result<(), FileError> {
+    learnt: &Transition,
+) -> Result<(), KeepError> {
+    let next = |own: Option<&Record>, is_damaged| {
+        transition(own, watermark::Event::StoreUnserved { learnt, is_damaged }, wall())
+    };
     match WatermarkFile::open_for_recovery(dir, chain, key) {
         Ok(Opened::Whole(file)) => {
             let (mut file, own, _) = file.begin_after(wall())?;
-            // Who was given a share meanwhile has learnt more with it (I2).
-            let is_outdated = found.hrs() < own.hrs();
-            let record = if is_outdated { own.keeping_limits_of(&found) } else { found };
-            file.write(&record).map(drop)
+            file.commit(&next(Some(&own), false)?)?;
         }
         Ok(Opened::Damaged { best, mend: repair }) => {
-            // The engine does not know the record that can still be read from this file: never go
-            // below it (I2). Nor does anybody know whether its chain was left out here.
-            let elsewhere = best.as_ref().and_then(Record::elsewhere).or(found.elsewhere());
-            let merged = merge(best.as_ref(), [found.mark()], found.at());
-            let record = merged.or(best).unwrap_or_else(|| found.clone());
-            let record = record.keeping_limits_of(&found);
-            let record = record.with_elsewhere(elsewhere.or(Some(Elsewhere::LeftOut)));
-            repair.write_after(&record, sequence_at(wall())).map(drop)
+            repair.commit(&next(best.as_ref(), true)?, sequence_at(wall()))?;
         }
         Err(FileError { fault: Fault::Missing, .. }) => {
-            WatermarkFile::create_after(dir, chain, key, &found, sequence_at(wall()))
+            WatermarkFile::create_after(dir, chain, key, learnt.record(), sequence_at(wall()))?;
         }
-        Err(why) => Err(why),
+        Err(error) => return Err(error.into()),
     }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -235,8 +229,8 @@ mod tests {
 
     use super::*;
     use crate::privval::{Fields, Vote, VoteKind};
-    use crate::types::{Height, Round, Timestamp, UnixMillis};
-    use crate::watermark::{Mark, SLOT_BYTES, file_name, peek};
+    use crate::types::{Height, Round, Threshold, Timestamp, UnixMillis};
+    use crate::watermark::{Elsewhere, Mark, Reports, SLOT_BYTES, file_name, peek};
 
     fn at(height: i64) -> Record {
         let vote = Vote {
@@ -249,6 +243,12 @@ mod tests {
         Record::at_mark(Mark::signed(Fields::Vote(vote)), UnixMillis(1))
     }
 
+    /// A recovery in which no peer knows more than this record.
+    fn learnt(record: &Record) -> Transition {
+        let reports = Reports { told: &[], threshold: Threshold::new(2, 3).unwrap(), lowest: 0 };
+        transition(Some(record), watermark::Event::LearnUnserved(reports), UnixMillis(1)).unwrap()
+    }
+
     #[test]
     fn a_damaged_file_of_a_chain_in_no_settings_keeps_what_limits_it() {
         let chain = ChainId::new("dormant-1").unwrap();
@@ -258,7 +258,7 @@ mod tests {
             let dir = tempfile::tempdir().unwrap();
             WatermarkFile::create(dir.path(), &chain, &key, &at(5)).unwrap();
             fs::write(dir.path().join(file_name(&chain, &key)), damage).unwrap();
-            adopt_unconfigured_chain(dir.path(), &chain, &key, found.clone()).unwrap();
+            adopt_unconfigured_chain(dir.path(), &chain, &key, &learnt(&found)).unwrap();
             let record = peek(dir.path(), &chain, &key).unwrap().record;
             assert_eq!((record.set_ceiling(), record.lowest()), (found.set_ceiling(), 3));
             assert_eq!(record.elsewhere(), Some(Elsewhere::LeftOut));
@@ -285,7 +285,7 @@ mod tests {
                     }
                     fs::write(&path, content).unwrap();
                 }
-                adopt_unconfigured_chain(dir.path(), &chain, &key, at(found)).unwrap();
+                adopt_unconfigured_chain(dir.path(), &chain, &key, &learnt(&at(found))).unwrap();
                 let own_can_be_read = case == "whole" || case == "one slot damaged";
                 let expected = if own_can_be_read { own.max(found) } else { found };
                 assert_eq!(

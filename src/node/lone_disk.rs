@@ -43,7 +43,7 @@ pub fn note_older_disk(home: &Home) -> bool {
     let disk = files.sequences(0);
     let files = files.unconfigured_chains(&BTreeMap::new()).into_iter();
     // Another home of this machine may have what is marked here. But a key that waits would be begun a second time.
-    let own = files.filter(|it| it.record.elsewhere().is_none() || it.record.awaits_begin());
+    let own = files.filter(|it| it.record.state().is_active() || it.record.awaits_begin());
     let judged =
         own.map(|file| judge(&BTreeMap::from([(file.chain, file.key)]), &written, &disk, home));
     judged.filter(Result::is_err).count() > 0
@@ -103,7 +103,7 @@ pub fn leave_out_all(home: &Home) -> Result<bool, NodeError> {
     }
     let _lock = home.lock().map_err(|why| KeepError::from(why.to_string()))?;
     let mut files = Files::read(&home.watermarks())?.unconfigured_chains(&BTreeMap::new());
-    files.retain(|file| file.record.elsewhere().is_none());
+    files.retain(|file| file.record.state().is_active());
     let keys: BTreeSet<_> = files.iter().map(|file| (file.chain.clone(), file.key)).collect();
     leave_out(&keys, home, &mut files)?;
     Ok(!keys.is_empty())
@@ -505,7 +505,7 @@ mod tests {
         leave_out_each(&home, &chain, keys);
         for key in &keys {
             let stored = peek(&home.watermarks(), &chain, key).unwrap();
-            assert!(stored.record.elsewhere().is_some(), "{key:?}");
+            assert!(!stored.record.state().is_active(), "{key:?}");
         }
         // Another home of this machine signs with one of them since, and the first one starts again.
         let served = BTreeMap::from([(chain.clone(), keys[0])]);

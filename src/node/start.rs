@@ -452,7 +452,7 @@ impl Place {
         if to_hand_over(&unserved, files).next().is_some() {
             self.boot_record.iter().try_for_each(BootRecord::disown).map_err(KeepError::from)?;
         }
-        Ok(hand_over(&home.watermarks(), &unserved, files, &BTreeSet::new())?)
+        hand_over(&home.watermarks(), &unserved, files, &BTreeSet::new())
     }
 
     fn listed(&self) -> Option<Arc<Cluster>> {

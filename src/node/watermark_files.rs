@@ -6,10 +6,11 @@ use std::path::Path;
 use tracing::{info, warn};
 
 use super::clock::wall;
+use super::error::{KeepError, NodeError};
 use crate::home::LoadedChain;
 use crate::signing::UnconfiguredChain;
 use crate::types::{ChainId, KeyId};
-use crate::watermark::{self, Elsewhere, WatermarkFile};
+use crate::watermark::{self, Event, WatermarkFile, transition};
 use cosigner_core::state_current::INCARNATIONS;
 
 /// The length of [`watermark::file_name`]. Other files are no watermarks, and a boot record may have no room for their names.
@@ -72,7 +73,7 @@ pub(super) fn to_hand_over<'f>(
     files: &'f mut [UnconfiguredChain],
 ) -> impl Iterator<Item = &'f mut UnconfiguredChain> {
     files.iter_mut().filter(|file| {
-        unserved.contains(&(file.chain.clone(), file.key)) && file.record.elsewhere().is_none()
+        unserved.contains(&(file.chain.clone(), file.key)) && file.record.state().is_active()
     })
 }
 
@@ -83,7 +84,7 @@ pub(super) fn hand_over(
     unserved: &BTreeSet<(ChainId, KeyId)>,
     files: &mut [UnconfiguredChain],
     older: &BTreeSet<String>,
-) -> Result<(), watermark::FileError> {
+) -> Result<(), NodeError> {
     for file in to_hand_over(unserved, files) {
         info!(chain = %file.chain, "not in cosigner.toml: counts as handed over to another signer");
         let read = WatermarkFile::read(watermarks, &file.chain, &file.key)?;
@@ -92,9 +93,10 @@ pub(super) fn hand_over(
             true => read.begin(),
             false => read.begin_after(wall()),
         };
-        let (mut open, ..) = begun?;
-        open.set_elsewhere(Some(Elsewhere::LeftOut))?;
-        file.record = file.record.clone().with_elsewhere(Some(Elsewhere::LeftOut));
+        let (mut open, record, _) = begun?;
+        let next = transition(Some(&record), Event::LeaveOut, wall()).map_err(KeepError::from)?;
+        open.commit(&next)?;
+        file.record = open.record().clone();
     }
     Ok(())
 }

@@ -17,7 +17,7 @@ use super::event::Event;
 use crate::signing::Input;
 use crate::types::{ChainId, Hrs, KeyId};
 use crate::watermark::{
-    BootRecordSlot, Fault, FileError, Record, Repair, WatermarkFile, Watermarked, sequence_at,
+    BootRecordSlot, Fault, FileError, Repair, Transition, WatermarkFile, Watermarked, sequence_at,
 };
 
 /// Writes the records of one chain, in order. Of those that wait only the newest is written, because its
@@ -31,7 +31,7 @@ pub(super) struct Writer {
 pub(super) struct WriterHandle(mpsc::Sender<Job>);
 
 enum Job {
-    Write(Record),
+    Write(Transition),
     /// The disk is known to be current: from now on every write also goes to the boot record (I8).
     Prove(BootRecordSlot),
 }
@@ -66,7 +66,9 @@ impl Writer {
                 let chain = chain.clone();
                 let began = Instant::now();
                 let (written, hrs) = match job {
-                    Job::Write(record) => (Held::write(&mut held, &record).map(Some), record.hrs()),
+                    Job::Write(next) => {
+                        (Held::write(&mut held, &next).map(Some), next.record().hrs())
+                    }
                     Job::Prove(slot) => (Held::prove(&mut held, slot).map(|()| None), None),
                 };
                 let ended = Instant::now();
@@ -88,8 +90,8 @@ impl Writer {
     }
 
     /// Hands a record over. `false` if the thread is gone.
-    pub(super) fn write(&self, record: Record) -> bool {
-        self.jobs.send(Job::Write(record)).is_ok()
+    pub(super) fn write(&self, transition: Transition) -> bool {
+        self.jobs.send(Job::Write(transition)).is_ok()
     }
 
     pub(super) fn handle(&self) -> WriterHandle {
@@ -129,16 +131,17 @@ fn next(queue: &mpsc::Receiver<Job>, taken: &mut Option<Job>) -> Option<Job> {
 }
 
 impl Held {
-    fn write(held: &mut Option<Self>, record: &Record) -> Result<Watermarked, FileError> {
+    fn write(held: &mut Option<Self>, transition: &Transition) -> Result<Watermarked, FileError> {
         let (file, receipt) = match held.take() {
             Some(Self::Whole(mut file)) => {
-                let written = file.write(record);
+                let written = file.commit(transition);
                 // Keep the file after a failed write too: it then refuses every later write.
                 *held = Some(Self::Whole(file));
                 return written;
             }
-            Some(Self::Damaged(repair)) => repair.write_after(record, sequence_at(wall()))?,
+            Some(Self::Damaged(repair)) => repair.commit(transition, sequence_at(wall()))?,
             Some(Self::Absent { dir, chain, key }) => {
+                let record = transition.record();
                 WatermarkFile::create_after(&dir, &chain, &key, record, sequence_at(wall()))?;
                 let (file, _, receipt) = WatermarkFile::open(&dir, &chain, &key)?;
                 (file, receipt)
@@ -169,7 +172,7 @@ mod tests {
 
     use super::*;
     use crate::types::{Height, Round, Step, UnixMillis};
-    use crate::watermark::{BootRecord, Mark, Tag};
+    use crate::watermark::{self, BootRecord, Mark, Record, Tag, transition};
 
     #[test]
     fn of_the_records_that_wait_only_the_newest_is_written() {
@@ -182,8 +185,12 @@ mod tests {
             round: Round::new(0).unwrap(),
             step: Step::Prevote,
         };
-        let write =
-            |height| Job::Write(Record::at_mark(Mark::bytes_unknown(hrs(height)), UnixMillis(1)));
+        let write = |height| {
+            let (own, mark) =
+                (Record::never_signed(UnixMillis(1)), Mark::bytes_unknown(hrs(height)));
+            let event = watermark::Event::Import(Some(&mark));
+            Job::Write(transition(Some(&own), event, UnixMillis(1)).unwrap())
+        };
         let prove = Job::Prove(slots.remove("watermark").unwrap());
         let (jobs, queue) = mpsc::channel();
         for job in [write(1), write(2), write(3), prove, write(4), write(5)] {
@@ -194,7 +201,7 @@ mod tests {
         let mut done = Vec::new();
         while let Some(job) = next(&queue, &mut taken) {
             done.push(match job {
-                Job::Write(record) => record.hrs(),
+                Job::Write(next) => next.record().hrs(),
                 Job::Prove(_) => None,
             });
         }

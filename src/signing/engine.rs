@@ -216,7 +216,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 cx.change_record(chain, |own, chain| own.take_over(chain, records, lowest, wall));
             }
             Input::Begin(chain, last, told) => {
-                cx.change_record(chain, |own, chain| own.begin(chain, last, &told, wall));
+                cx.change_record(chain, |own, chain| own.begin(chain, &last, &told, wall));
             }
             Input::Raise(chain, last) => cx.raise(chain, last),
             Input::Follow(chain, told) => {
@@ -454,8 +454,8 @@ impl<R: TryCryptoRng> Engine<R> {
         let named = cx.superseded(request.named());
         match cx.participant.admit(caller, request, cx.wall) {
             Ok(Admission { write, work }) => {
-                if let Some(record) = write {
-                    cx.effects.push(Effect::Write { chain, record });
+                if let Some(transition) = write {
+                    cx.effects.push(Effect::Write { chain, transition });
                 }
                 self.work.push_back(work);
             }
@@ -494,8 +494,8 @@ impl<R: TryCryptoRng> Engine<R> {
         let named = cx.superseded(named);
         cx.report_superseded(caller, named);
         let approving = cx.participant.approval(caller, from, request, cx.wall);
-        if let Some(record) = approving.write {
-            cx.effects.push(Effect::Write { chain, record });
+        if let Some(transition) = approving.write {
+            cx.effects.push(Effect::Write { chain, transition });
         }
         cx.respond_all(approving.ready);
         self.work.extend(approving.work);

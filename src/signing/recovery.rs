@@ -424,8 +424,9 @@ impl StateRecovery {
         if !counted.is_empty() {
             info!("{} answered: adopting what they know", name_members(&counted));
         }
-        cx.effects
-            .extend(served.into_iter().map(|(chain, record)| Effect::Write { chain, record }));
+        cx.effects.extend(
+            served.into_iter().map(|(chain, transition)| Effect::Write { chain, transition }),
+        );
         for signed in std::mem::take(&mut self.heard).into_values() {
             cx.record_incarnation(signed);
         }

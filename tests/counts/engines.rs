@@ -175,8 +175,8 @@ impl Engines {
                     }
                     self.wire.push_back((at, link, message));
                 }
-                Effect::Write { record, .. } => {
-                    node.written.push_back(node.file.write(&record).unwrap());
+                Effect::Write { transition, .. } => {
+                    node.written.push_back(node.file.commit(&transition).unwrap());
                 }
                 Effect::Reply(reply) => self.verdict = Some(reply.verdict),
                 // Raft's, which is not here.

@@ -1,7 +1,9 @@
 //! What the operator does to a cosigner that he has stopped: `cosigner state …` and `cosigner member replace`.
 
 use cosigner::types::{Height, MemberId};
-use cosigner::watermark::{BootRecord, Elsewhere, FileError, Record, Tag, WatermarkFile, peek};
+use cosigner::watermark::{
+    self, BootRecord, FileCondition, KeyState, Tag, WatermarkFile, peek, transition,
+};
 
 use super::home::forget_memory;
 use super::keys::chain;
@@ -27,8 +29,8 @@ impl World {
         }
         let (member, above) = (self.any_member(), self.rng.between(1, 3));
         let height = self.highest() + i64::try_from(above).unwrap();
-        let floor = Record::floor(Height::new(height).unwrap(), self.wall(self.own_seat(member)));
-        if self.change_watermark(member, |file| file.write(&floor).map(drop)) {
+        let event = watermark::Event::Raise(Height::new(height).unwrap(), FileCondition::Current);
+        if self.change_watermark(member, event) {
             self.story.tell(self.now, 0, || format!("member {member} is raised to {height}"));
         }
     }
@@ -58,7 +60,7 @@ impl World {
             let home = &self.homes[self.seats[self.own_seat(*member)].home];
             match peek(&home.dir, chain(), &self.dealt.key.id) {
                 Ok(stored) if ceiling.is_some() => stored.record.set_ceiling() != ceiling,
-                Ok(stored) => stored.record.elsewhere() != Some(Elsewhere::HandedOver),
+                Ok(stored) => stored.record.state() != KeyState::HandedOver,
                 // Who never had a share has no watermark, or gets it with the next one.
                 Err(_) => home.keys.is_served,
             }
@@ -70,10 +72,11 @@ impl World {
             self.oracle.elsewhere_above = Some(above);
             return self.roll_back_in_turn();
         };
-        let is_set = self.change_watermark(member, |file| match ceiling {
-            Some(_) => file.set_ceiling(ceiling),
-            None => file.set_elsewhere(Some(Elsewhere::HandedOver)),
-        });
+        let event = match ceiling {
+            Some(_) => watermark::Event::SetCeiling(ceiling),
+            None => watermark::Event::HandOver,
+        };
+        let is_set = self.change_watermark(member, event);
         self.story
             .tell(self.now, 0, || format!("member {member} hands over at {ceiling:?}: {is_set}"));
         let pause = self.rng.between(10, 200) * MS;
@@ -90,14 +93,13 @@ impl World {
     }
 
     /// Changes a watermark file as a command does: the next start asks the others.
-    fn change_watermark(
-        &mut self,
-        member: MemberId,
-        write: impl FnOnce(&mut WatermarkFile) -> Result<(), FileError>,
-    ) -> bool {
+    fn change_watermark(&mut self, member: MemberId, event: watermark::Event<'_>) -> bool {
         let seat = self.own_seat(member);
         self.stop(seat);
+        let now = self.wall(seat);
         let home = &mut self.homes[self.seats[seat].home];
+        let own = home.watermark().map(|stored| stored.record);
+        let Ok(next) = transition(own.as_ref(), event, now) else { return false };
         let Ok((mut file, ..)) = WatermarkFile::open(&home.dir, chain(), &self.dealt.key.id) else {
             return false;
         };
@@ -106,7 +108,7 @@ impl World {
             boot_record.disown().unwrap();
         }
         home.incarnations.tag = None;
-        let written = write(&mut file);
+        let written = file.commit(&next);
         drop(file);
         self.expect(seat, Some(false));
         self.look_at_disk(self.seats[seat].home);

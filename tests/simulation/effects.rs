@@ -84,8 +84,8 @@ impl World {
         let Some(process) = self.processes.get_mut(&pid) else { return };
         match effect {
             Effect::Send { link, message } => self.send(pid, link, message),
-            Effect::Write { record, .. } => {
-                process.writer.queue.push_back(Order::Write(record));
+            Effect::Write { transition, .. } => {
+                process.writer.queue.push_back(Order::Write(transition));
                 self.begin_write(pid);
             }
             Effect::StoreIncarnation(signed_incarnation) => {

@@ -1,14 +1,15 @@
 //! What a member has on disk, and the machine whose memory holds its boot record.
 
 use std::collections::BTreeMap;
+use std::error::Error;
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use cosigner::protocol::SignedIncarnation;
 use cosigner::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, UnixMillis};
 use cosigner::watermark::{
-    self, Elsewhere, FileError, Opened, Record, SLOT_BYTES, Stored, Tag, Told, WatermarkFile,
-    file_name, merge_records,
+    self, Event, Opened, Record, SLOT_BYTES, Stored, Tag, Transition, WatermarkFile, file_name,
+    transition,
 };
 
 use super::keeper::LIVES;
@@ -213,22 +214,16 @@ impl Home {
         lowest: u32,
         now: UnixMillis,
     ) -> Result<(), String> {
-        let own = self.watermark().map(|stored| stored.record);
         let threshold = self.keys.cluster.keys()[chain()].threshold.unwrap();
-        let told = records.iter().map(|it| Told::by_holder(it.clone(), own.as_ref()));
-        let told: Vec<Told> = told.collect();
-        let merged = merge_records(own.as_ref(), &told, threshold, now);
-        let record = merged.or(own).unwrap_or_else(|| Record::never_signed(now));
-        self.write(&record.with_lowest(lowest)).map_err(|why| why.to_string())
+        let event = Event::JoinHolders { records, threshold, lowest, has_share: true };
+        self.apply(|_| event, now).map_err(|error| error.to_string())
     }
 
     /// What a state recovery has found for a chain that this process does not serve, as `incarnation_keeper` writes it.
-    pub fn adopt(&self, unconfigured: &[(ChainId, KeyId, Record)]) {
-        for (_, _, found) in unconfigured {
-            let own = self.watermark().map(|stored| stored.record);
-            let newer = own.filter(|own| found.hrs() < own.hrs());
-            let record = newer.map_or(found.clone(), |own| own.keeping_limits_of(found));
-            self.write(&record).unwrap();
+    pub fn adopt(&self, unconfigured: &[(ChainId, KeyId, Transition)]) {
+        for (_, _, learnt) in unconfigured {
+            let event = |is_damaged| Event::StoreUnserved { learnt, is_damaged };
+            self.apply(event, learnt.record().at()).unwrap();
         }
     }
 
@@ -239,26 +234,33 @@ impl Home {
         files.chain([(LIVES.to_owned(), incarnations)]).collect()
     }
 
-    /// As `startup_check::hand_over`, where a start does not serve the chain.
+    /// As `watermark_files::hand_over`, where a start does not serve the chain.
     pub fn hand_over(&self) {
-        let is_marked = |stored: Stored| stored.record.elsewhere().is_some();
-        if !self.watermark().is_none_or(is_marked) {
-            WatermarkFile::open(&self.dir, chain(), &self.key)
-                .unwrap()
-                .0
-                .set_elsewhere(Some(Elsewhere::LeftOut))
-                .unwrap();
+        if let Some(stored) = self.watermark().filter(|it| it.record.state().is_active()) {
+            self.apply(|_| Event::LeaveOut, stored.record.at()).unwrap();
         }
     }
 
-    fn write(&self, record: &Record) -> Result<(), FileError> {
+    /// Applies an event to a file that no process has open. `event` is told whether it is damaged.
+    fn apply<'e>(
+        &self,
+        event: impl FnOnce(bool) -> Event<'e>,
+        now: UnixMillis,
+    ) -> Result<(), Box<dyn Error>> {
         if !self.file().exists() {
-            return WatermarkFile::create(&self.dir, chain(), &self.key, record);
+            let next = transition(None, event(false), now)?;
+            return Ok(WatermarkFile::create(&self.dir, chain(), &self.key, next.record())?);
         }
         match WatermarkFile::open_for_recovery(&self.dir, chain(), &self.key)? {
-            Opened::Whole(file) => file.begin()?.0.write(record).map(drop),
-            Opened::Damaged { mend, .. } => mend.write(record).map(drop),
+            Opened::Whole(file) => {
+                let (mut file, own, _) = file.begin()?;
+                file.commit(&transition(Some(&own), event(false), now)?)?;
+            }
+            Opened::Damaged { best, mend } => {
+                mend.commit(&transition(best.as_ref(), event(true), now)?, 0)?;
+            }
         }
+        Ok(())
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use cosigner::protocol::SignedIncarnation;
 use cosigner::signing::Input;
 use cosigner::types::{ChainId, KeyId, MemberId};
-use cosigner::watermark::{BootRecord, BootRecordLock, BootRecordSlot, Record, Tag};
+use cosigner::watermark::{BootRecord, BootRecordLock, BootRecordSlot, Tag, Transition};
 
 use super::home::Home;
 use super::keys::identity;
@@ -20,7 +20,7 @@ pub const LIVES: &str = "incarnations";
 pub enum Keep {
     Store(SignedIncarnation),
     Begin(u64),
-    Adopt(Vec<SignedIncarnation>, Vec<(ChainId, KeyId, Record)>),
+    Adopt(Vec<SignedIncarnation>, Vec<(ChainId, KeyId, Transition)>),
     Prove,
 }
 

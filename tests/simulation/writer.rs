@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use cosigner::types::{Hrs, KeyId};
 use cosigner::watermark::{
-    BootRecordSlot, FileDisk, FileError, Record, Repair, WatermarkFile, Watermarked,
+    BootRecordSlot, FileDisk, FileError, Repair, Transition, WatermarkFile, Watermarked,
 };
 
 use super::disk::{Fate, Fates, SimulatedDisk};
@@ -28,7 +28,7 @@ pub enum Held {
 }
 
 pub enum Order {
-    Write(Record),
+    Write(Transition),
     Prove(BootRecordSlot),
 }
 
@@ -90,27 +90,27 @@ impl Writer {
 
     /// The write at the head of the queue comes to its end.
     pub fn write(&mut self, home: &Home, fate: Fate) -> Result<Watermarked, FileError> {
-        let Some(Order::Write(record)) = self.queue.pop_front() else {
+        let Some(Order::Write(next)) = self.queue.pop_front() else {
             panic!("no write is under way")
         };
         self.fates.next(fate);
-        let written = self.put(home, &record);
+        let written = self.put(home, &next);
         self.fates.next(Fate::Whole);
         self.failed |= written.is_err();
         written
     }
 
-    fn put(&mut self, home: &Home, record: &Record) -> Result<Watermarked, FileError> {
+    fn put(&mut self, home: &Home, next: &Transition) -> Result<Watermarked, FileError> {
         match std::mem::replace(&mut self.held, Held::Broken) {
             Held::Whole(mut file) => {
-                let written = file.write(record);
+                let written = file.commit(next);
                 self.held = Held::Whole(file);
                 written
             }
             held @ (Held::Damaged(_) | Held::Absent) => {
                 match held {
-                    Held::Damaged(mend) => drop(mend.write(record)?),
-                    _ => WatermarkFile::create(&home.dir, chain(), &self.key, record)?,
+                    Held::Damaged(mend) => drop(mend.commit(next, 0)?),
+                    _ => WatermarkFile::create(&home.dir, chain(), &self.key, next.record())?,
                 }
                 let path = home.file();
                 let real = FileDisk::open(&path)?;

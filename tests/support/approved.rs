@@ -82,7 +82,7 @@ pub fn precommit(dir: &Path, key: &PublicKey, height: i64, extension: Option<Vec
         asked: asked.clone(),
     };
     let record = own.approval(Caller::Own, me, request, now).write.unwrap();
-    let (_, evidence) = own.written(&chain, file.write(&record).unwrap()).remove(0).into_parts();
+    let (_, evidence) = own.written(&chain, file.commit(&record).unwrap()).remove(0).into_parts();
     let mut set = ApprovalSet::new(Approving {
         session,
         coordinator: me,

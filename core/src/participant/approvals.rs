@@ -16,12 +16,12 @@ use crate::privval::Extension;
 use crate::protocol::{Approval, ApprovalRequest, Failure};
 use crate::state_current::StateCurrent;
 use crate::types::{MemberId, UnixMillis};
-use crate::watermark::Record;
+use crate::watermark::Transition;
 
 /// Result of a request for an approval.
 pub struct Approving {
     /// The record to write. `None` if the watermark covers these fields, or a write in flight will.
-    pub write: Option<Record>,
+    pub write: Option<Transition>,
     /// The answer, unless it must wait for that write.
     pub ready: Option<ReadyResponse>,
     /// The shares to compute meanwhile, of a BLS key.

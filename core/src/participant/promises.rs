@@ -8,7 +8,8 @@ use crate::protocol::KnownWatermark;
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, Hrs, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::watermark::{
-    JumpLimit, Mark, Record, Told, Watermarked, has_unconfirmed_limit, highest, merge_records,
+    Event, JumpLimit, Mark, Record, Reports, Told, Transition, Watermarked, has_unconfirmed_limit,
+    transition,
 };
 
 impl Participant {
@@ -127,7 +128,7 @@ impl Participant {
         records: Vec<Record>,
         lowest: u32,
         now: UnixMillis,
-    ) -> Option<Record> {
+    ) -> Option<Transition> {
         let own = self.record(chain);
         let told: Vec<Told> =
             records.into_iter().map(|record| Told::by_holder(record, own)).collect();
@@ -141,26 +142,36 @@ impl Participant {
     pub fn begin(
         &mut self,
         chain: &ChainId,
-        last: Mark,
+        last: &Mark,
         told: &[Told],
         now: UnixMillis,
-    ) -> Option<Record> {
-        // A disk that may be old does not know what else limits the key.
-        self.state_current.as_ref()?;
-        let state = self.chains.get_mut(chain).filter(|it| it.record.elsewhere().is_some())?;
-        let known = told.iter().map(|it| &it.record).chain([&state.record]);
-        let mark = highest(known.map(|it| it.mark().cloned()).chain([Some(last)]))?;
-        state.record = Record::moved_in(mark, now).keeping_limits_of(&state.record);
-        Some(state.record.clone())
+    ) -> Option<Transition> {
+        self.activate(chain, Event::Begin { last, active: told }, now)
     }
 
     /// Others with proven disks sign for a chain now, and this member does not. Returns the record to write, if they are enough.
-    pub fn follow(&mut self, chain: &ChainId, told: &[Told], now: UnixMillis) -> Option<Record> {
+    pub fn follow(
+        &mut self,
+        chain: &ChainId,
+        told: &[Told],
+        now: UnixMillis,
+    ) -> Option<Transition> {
+        let threshold = self.chains.get(chain)?.weakest_threshold();
+        self.activate(chain, Event::Follow(Reports { told, threshold, lowest: 0 }), now)
+    }
+
+    fn activate(
+        &mut self,
+        chain: &ChainId,
+        event: Event<'_>,
+        now: UnixMillis,
+    ) -> Option<Transition> {
+        // A disk that may be old does not know what else limits the key.
         self.state_current.as_ref()?;
-        let state = self.chains.get_mut(chain).filter(|it| it.record.elsewhere().is_some())?;
-        let merged = merge_records(Some(&state.record), told, state.weakest_threshold(), now);
-        state.record = merged.filter(|record| record.elsewhere().is_none())?;
-        Some(state.record.clone())
+        let state = self.chains.get_mut(chain)?;
+        let next = transition(Some(&state.record), event, now).ok()?;
+        state.record = next.record().clone();
+        Some(next)
     }
 
     /// I8: merges the record with those of other members (`watermark::merge_records`), and gives no shares of generations before
@@ -171,19 +182,16 @@ impl Participant {
         told: &[Told],
         lowest: u32,
         now: UnixMillis,
-    ) -> Option<Record> {
+    ) -> Option<Transition> {
         let state = self.chains.get_mut(chain)?;
         let own = (!state.unread).then_some(&state.record);
-        let merged = merge_records(own, told, state.weakest_threshold(), now);
-        let record = merged.unwrap_or_else(|| state.record.clone()).with_lowest(lowest);
-        // Answers may be old, or of old disks: only `follow` takes a chain back.
-        let elsewhere = record.elsewhere().or(own.and_then(Record::elsewhere));
-        let record = record.with_elsewhere(elsewhere);
+        let reports = Reports { told, threshold: state.weakest_threshold(), lowest };
+        let next = transition(own, Event::Learn(reports), now).ok()?;
         // Rewrite a damaged file even if the record does not change.
-        if state.receipt.is_some() && record == state.record {
+        if state.receipt.is_some() && *next.record() == state.record {
             return None;
         }
-        state.record = record.clone();
-        Some(record)
+        state.record = next.record().clone();
+        Some(next)
     }
 }

@@ -16,6 +16,7 @@ use crate::privval::{RawAllowed, RawMessage, RawRefused};
 use crate::protocol::{Failure, RawAnswer, RawAnswerBody, RawShareRequest, SessionId};
 use crate::state_current::StateCurrent;
 use crate::types::{ChainId, MemberId};
+use crate::watermark::KeyUse;
 
 /// Most requests for raw bytes that may wait to be computed. Further ones are refused as busy.
 const MOST_WAITING: usize = 8;
@@ -62,7 +63,7 @@ impl RawReadyResponse {
 
 impl ChainState {
     fn allow_raw(&self, message: &RawMessage) -> Result<RawAllowed, RawDenial> {
-        if self.record.elsewhere().is_some() {
+        if !self.record.state().permits(KeyUse::RawBytes) {
             return Err(RawDenial::KeyInactive);
         }
         Ok(RawAllowed::new(&self.key.chain, &self.key.dialect, message)?)

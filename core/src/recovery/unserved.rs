@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::protocol::{KnownSigners, KnownWatermark};
 use crate::types::{ChainId, KeyId, Threshold, UnixMillis};
-use crate::watermark::{Elsewhere, Record, Told, merge_records};
+use crate::watermark::{Event, Record, Reports, Told, Transition, transition};
 
 /// A watermark file of a chain that this process does not serve.
 pub struct UnconfiguredChain {
@@ -109,23 +109,18 @@ impl UnservedChains {
         reported: BTreeSet<(ChainId, KeyId)>,
         told: impl Fn(&ChainId, &KeyId) -> Vec<Told>,
         now: UnixMillis,
-    ) -> Vec<(ChainId, KeyId, Record)> {
+    ) -> Vec<(ChainId, KeyId, Transition)> {
         let all: BTreeSet<_> = reported.into_iter().chain(self.records.keys().cloned()).collect();
         let mut changed = Vec::new();
         for id in all {
             let threshold = self.keys.get(&id).map_or(self.majority, |key| key.threshold);
             let own = self.records.get(&id);
-            let Some(record) = merge_records(own, &told(&id.0, &id.1), threshold, now) else {
-                continue;
-            };
-            // The others may sign on, but this process still does not. Where this disk knows nothing of the chain, it may have been
-            // left out here before, and another signer has it.
-            let unknown = own.is_none().then_some(Elsewhere::LeftOut);
-            let elsewhere = own.and_then(Record::elsewhere).or(record.elsewhere()).or(unknown);
-            let record = record.with_elsewhere(elsewhere);
-            if own != Some(&record) {
-                self.records.insert(id.clone(), record.clone());
-                changed.push((id.0, id.1, record));
+            let reports = Reports { told: &told(&id.0, &id.1), threshold, lowest: 0 };
+            if let Ok(next) = transition(own, Event::LearnUnserved(reports), now)
+                && own != Some(next.record())
+            {
+                self.records.insert(id.clone(), next.record().clone());
+                changed.push((id.0, id.1, next));
             }
         }
         changed
@@ -136,6 +131,7 @@ impl UnservedChains {
 mod tests {
     use super::*;
     use crate::types::Height;
+    use crate::watermark::Elsewhere;
 
     #[test]
     fn a_chain_of_which_this_disk_knows_nothing_counts_as_left_out() {
@@ -145,6 +141,7 @@ mod tests {
         let tell = |_: &ChainId, _: &KeyId| vec![Told::from(told.clone()); 2];
         let changed = unserved.merge(BTreeSet::from([id.clone()]), tell, UnixMillis(1));
         let expected = told.clone().with_elsewhere(Some(Elsewhere::LeftOut));
-        assert_eq!(changed, [(id.0, id.1, expected)]);
+        let [(chain, key, next)] = &changed[..] else { panic!("{changed:?}") };
+        assert_eq!((chain, key, next.record()), (&id.0, &id.1, &expected));
     }
 }

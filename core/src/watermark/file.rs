@@ -16,6 +16,7 @@ use super::fault::{Fault, FileError};
 use super::pair::{check_owner, follows, newest, readable, slot_of};
 use super::rule::{Elsewhere, Record};
 use super::slot::{Stored, encode, file_name};
+use super::transition::Transition;
 use crate::fs;
 use crate::types::{ChainId, Height, Hrs, KeyId, UnixMillis};
 
@@ -160,14 +161,26 @@ impl<D: SlotDisk> WatermarkFile<D> {
     /// height, round and step; nothing is written then. Also if the write fails or the file is no
     /// longer in its place; every later write then fails, too.
     pub fn write(&mut self, record: &Record) -> Result<Watermarked, FileError> {
+        self.advance(&record.clone().keeping_limits_of(&self.current.record))
+    }
+
+    /// Writes the result of a transition, which is durable when this returns.
+    ///
+    /// # Errors
+    /// [`FileError`] as for [`Self::write`]. A reset lowers the watermark, so it needs
+    /// [`WatermarkFile::replace`].
+    pub fn commit(&mut self, transition: &Transition) -> Result<Watermarked, FileError> {
+        self.advance(&transition.applied_to(&self.current.record))
+    }
+
+    fn advance(&mut self, record: &Record) -> Result<Watermarked, FileError> {
         let current = &self.current.record;
-        let record = record.clone().keeping_limits_of(current);
         let is_changed = (record.set_ceiling(), record.elsewhere())
             != (current.set_ceiling(), current.elsewhere());
-        follows(current, &record)
-            .and_then(|()| if is_changed { self.put(&record).map(drop) } else { Ok(()) })
+        follows(current, record)
+            .and_then(|()| if is_changed { self.put(record).map(drop) } else { Ok(()) })
             // Twice if the ceiling is another one, so that the loss of one slot does not bring the former one back.
-            .and_then(|()| self.put(&record))
+            .and_then(|()| self.put(record))
             .map_err(|fault| FileError::new(&self.path, fault))
     }
 

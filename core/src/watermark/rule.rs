@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use super::Denial;
+use super::{Denial, KeyState, KeyUse};
 use crate::privval::{Fields, FieldsDiff, Kind, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, Round, Step, UnixMillis};
 
@@ -173,7 +173,30 @@ impl Record {
 
     /// Whether this is such a record.
     pub fn awaits_begin(&self) -> bool {
-        self.elsewhere.is_some() && self.mark == Self::before_begin(self.at).mark
+        self.state() == KeyState::Staged
+    }
+
+    /// Whether the key may be used. A file stores a staged key as an inactive one with the lowest
+    /// floor, which every release refuses to sign with.
+    pub fn state(&self) -> KeyState {
+        match (self.elsewhere, self.ceiling) {
+            (None, None) => KeyState::Active,
+            (None, Some(ceiling)) => KeyState::ActiveUpTo(ceiling),
+            (Some(_), _) if self.mark == Self::before_begin(self.at).mark => KeyState::Staged,
+            (Some(Elsewhere::LeftOut), _) => KeyState::LeftOut,
+            (Some(Elsewhere::HandedOver), _) => KeyState::HandedOver,
+        }
+    }
+
+    /// A record as a peer has reported it.
+    pub(crate) const fn reported(
+        mark: Option<Mark>,
+        ceiling: Option<Height>,
+        elsewhere: Option<Elsewhere>,
+        lowest: u32,
+        now: UnixMillis,
+    ) -> Self {
+        Self { mark, at: now, credit: MAX_CREDIT, ceiling, elsewhere, lowest }
     }
 
     /// A record with a mark from elsewhere and the credit of a new record.
@@ -233,12 +256,10 @@ impl Record {
     /// # Errors
     /// [`Denial::CeilingReached`].
     pub fn check_ceiling(&self, asked: Height) -> Result<(), Denial> {
-        match self.ceiling() {
-            Some(ceiling) if asked > ceiling || self.elsewhere.is_some() => {
-                Err(Denial::CeilingReached { asked, ceiling })
-            }
-            _ => Ok(()),
+        if self.state().permits(KeyUse::Vote(asked)) {
+            return Ok(());
         }
+        Err(Denial::CeilingReached { asked, ceiling: self.ceiling().unwrap_or(Height::FIRST) })
     }
 
     /// The same record, after which no shares of a generation before this one are given. It never goes down.

@@ -7,14 +7,16 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::lists::{check_unused, takes_over};
-use crate::cli::state::{TAKEN_BACK, before_writing};
+use crate::cli::state::{TAKEN_BACK, before_writing, now};
 use crate::cli::{Failure, note};
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
 use crate::home::{Home, LoadError, TakenState, lowest_of_first_share, open_keys, take_state};
 use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
 use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
-use crate::watermark::{Fault, FileError, Record, Stored, WatermarkFile, peek};
+use crate::watermark::{
+    Event, Fault, FileError, KeyState, Record, Stored, Transition, WatermarkFile, peek, transition,
+};
 
 /// One for each slot. An addition that was broken off leaves such a watermark file, and may be run again.
 const WRITES_OF_A_NEW_FILE: u64 = 2;
@@ -60,15 +62,15 @@ pub(in crate::cli) struct Change<'h> {
     pub(super) home: &'h TakenHome,
     chain: ChainId,
     key: KeyId,
-    watermark: Option<(Watermark, Record)>,
+    watermark: Option<Watermark>,
     share: Option<(KeyShare, Cluster)>,
     list: Option<String>,
     settings: Option<Zeroizing<String>>,
 }
 
 enum Watermark {
-    Create,
-    Raise,
+    Create(Record),
+    Change(Transition),
 }
 
 impl TakenHome {
@@ -213,8 +215,7 @@ impl TakenHome {
             self.list.keys().get(chain).is_some_and(|own| own.public_key == key.public_key);
         let stored = peek(&self.home.watermarks(), chain, &key.public_key.id());
         // Only a share tells an older list from one that has lost a split key.
-        let was_used =
-            |it: Stored| it.record.elsewhere().is_some() || it.seq > WRITES_OF_A_NEW_FILE;
+        let was_used = |it: Stored| !it.record.state().is_active() || it.seq > WRITES_OF_A_NEW_FILE;
         let had_it = has_other_share || (key.threshold.is_none() && stored.is_ok_and(was_used));
         if is_listed || !had_it || self.list.name().is_none() {
             return Ok(());
@@ -268,28 +269,22 @@ impl TakenHome {
         floor: Floor,
         known: bool,
         lowest: u32,
-    ) -> Result<Option<(Watermark, Record)>, Failure> {
+    ) -> Result<Option<Watermark>, Failure> {
         let (floor, may_create) = match floor {
             Floor::Unknown => (None, false),
             Floor::Begin(record) => (Some(record), !known),
             Floor::Given(record) => (Some(record), true),
         };
         match (peek(&self.home.watermarks(), chain, key), floor) {
-            // The old signer still signs, whatever this home knows from earlier.
-            (Ok(Stored { record, .. }), Some(floor)) if floor.awaits_begin() => {
-                let elsewhere = record.elsewhere().or(floor.elsewhere());
-                let higher = if floor.hrs() > record.hrs() { floor } else { record };
-                Ok(Some((Watermark::Raise, higher.with_elsewhere(elsewhere).with_lowest(lowest))))
+            (Ok(Stored { record, .. }), first) => {
+                let event = Event::AddChain { first: first.as_ref(), lowest };
+                let next = transition(Some(&record), event, now())?;
+                // Staging always writes, so that a member's next start asks the others.
+                let is_staged = first.is_some_and(|first| first.state() == KeyState::Staged);
+                Ok((is_staged || *next.record() != record).then_some(Watermark::Change(next)))
             }
-            (Ok(stored), Some(floor)) if floor.hrs() > stored.record.hrs() => {
-                Ok(Some((Watermark::Raise, floor.with_lowest(lowest))))
-            }
-            (Ok(Stored { record, .. }), _) if record.lowest() < lowest => {
-                Ok(Some((Watermark::Raise, record.with_lowest(lowest))))
-            }
-            (Ok(_), _) => Ok(None),
             (Err(error), Some(floor)) if may_create && is_missing(&error) => {
-                Ok(Some((Watermark::Create, floor)))
+                Ok(Some(Watermark::Create(floor)))
             }
             (Err(error), None) if is_missing(&error) => Err(Failure::usage(format!(
                 "{}: there is no watermark of chain {chain}, and the file does not say where to begin: give --state-height H, \
@@ -312,18 +307,18 @@ impl Change<'_> {
         let TakenHome { home, taken, keystore, .. } = self.home;
         let (dir, chain, key) = (home.watermarks(), &self.chain, &self.key);
         match &self.watermark {
-            Some((Watermark::Create, record)) => {
+            Some(Watermark::Create(record)) => {
                 // The others may know of a ceiling, or of another signer.
                 before_writing(home, taken)?;
                 taken.before_making()?;
                 WatermarkFile::create(&dir, chain, key, record)?;
             }
-            Some((Watermark::Raise, record)) => {
+            Some(Watermark::Change(next)) => {
                 before_writing(home, taken)?;
                 let (mut file, ..) = WatermarkFile::open(&dir, chain, key)?;
-                let was_away = file.record().elsewhere().is_some();
-                file.write(record)?;
-                if was_away && file.record().elsewhere().is_none() {
+                let was_inactive = !file.record().state().is_active();
+                file.commit(next)?;
+                if was_inactive && file.record().state().is_active() {
                     note(format_args!("{}: {TAKEN_BACK}", home.root().display()));
                 }
             }

@@ -8,7 +8,7 @@ use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::types::{ChainId, Height};
-use crate::watermark::{Record, Stored, WatermarkFile, peek};
+use crate::watermark::{Event, Record, Refusal, Stored, WatermarkFile, peek, transition};
 
 /// Set or remove the height above which nothing is signed
 ///
@@ -49,31 +49,32 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
-    let stored = peek(&home.watermarks(), chain, &key.id()).ok();
-    let inactive = stored.as_ref().map(|it| &it.record).filter(|it| it.elsewhere().is_some());
-    let is_inactive = inactive.is_some();
-    // An inactive key passes its ceiling on to the other cosigners, so that must be removable.
-    if inactive.is_some_and(|record| args.height.is_some() || record.set_ceiling().is_none()) {
-        return Err(Failure::refused(format!(
-            "chain {chain}: {HANDED_OVER}. A ceiling says nothing of that: nothing was changed"
-        )));
-    }
+    let dir = home.watermarks();
+    let file_error = |error| refused(home, chain, error);
+    let record = peek(&dir, chain, &key.id()).map_err(file_error)?.record;
+    let next = match transition(Some(&record), Event::SetCeiling(args.height), now()) {
+        Err(Refusal::Inactive) => {
+            return Err(Failure::refused(format!(
+                "chain {chain}: {HANDED_OVER}. A ceiling says nothing of that: nothing was changed"
+            )));
+        }
+        next => next?,
+    };
+
     let has_ceiling = |other: &Stored| other.record.set_ceiling().is_some();
     check_meant(home, args.chain_id.as_ref(), chain, has_ceiling)?;
     // `None` is no ceiling, the highest that there is.
-    let lifts = |record: &Record| {
-        record.set_ceiling().is_some_and(|it| args.height.is_none_or(|new| new > it))
-    };
-    if let Some(Stored { record, .. }) = stored.filter(|it| lifts(&it.record)) {
+    let is_lifted = record.set_ceiling().is_some_and(|old| args.height.is_none_or(|new| new > old));
+    if is_lifted {
         let ceiling = record.set_ceiling().and_then(|it| Record::floor(it, now()).hrs());
         check_votes_seen(home, &taken, (chain, &key.id()), record.hrs().max(ceiling))?;
     }
-    let record = writing(home, &taken, || {
-        let opened = WatermarkFile::open(&home.watermarks(), chain, &key.id());
-        let (mut file, record, _) = opened.map_err(|error| refused(home, chain, error))?;
-        file.set_ceiling(args.height).map_err(|error| refused(home, chain, error))?;
-        Ok(record)
+
+    writing(home, &taken, || {
+        let (mut file, ..) = WatermarkFile::open(&dir, chain, &key.id()).map_err(file_error)?;
+        file.commit(&next).map_err(file_error)
     })?;
+
     let mut text = format!(
         "chain {chain}: {}\nceiling before: {}\nceiling now: {}\n",
         words(record.hrs()),
@@ -87,13 +88,12 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
              right above this ceiling: it would sign again what was signed since. Give it a height that the chain has not reached.\n",
         );
     }
-    if is_inactive {
+    if !record.state().is_active() {
         text.push_str(
             "The key is still inactive. `cosigner state show` says how to activate it.\n",
         );
     }
     text.push_str(if_member(&taken, ASKS_NEXT));
-    let is_lifted = lifts(&record);
     if is_lifted {
         text.push_str(
             "WARNING: a signer that was set up to begin above the former ceiling would sign the same heights. Stop it for good before \

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{check_meant, key_of, refused, verifies, words, writing};
+use super::{check_meant, key_of, now, refused, verifies, words, writing};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::fs::write_new;
@@ -17,7 +17,8 @@ use crate::privval::VoteEncoding;
 use crate::raft::{Settled, settled_in};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
 use crate::watermark::{
-    Elsewhere, Mark, Record, Stored, WatermarkFile, is_floor, peek, to_cometbft_state,
+    Event, Mark, Record, Refusal, Stored, WatermarkFile, is_floor, peek, to_cometbft_state,
+    transition,
 };
 
 /// Write the watermark as CometBFT's `priv_validator_state.json`
@@ -94,17 +95,22 @@ pub(in crate::cli) fn hand_over(
     key: &PublicKey,
     is_proven: bool,
 ) -> Result<(), Failure> {
-    if peek(&home.watermarks(), chain, &key.id()).is_ok_and(|it| it.record.awaits_begin()) {
-        return Err(Failure::refused(format!(
-            "chain {chain}: this key waits for `cosigner begin`, so this cosigner does not know what it has signed. Take the state of \
-             the signer that was used last. If other cosigners have begun, export from those"
-        )));
-    }
+    let dir = home.watermarks();
+    let file_error = |error| refused(home, chain, error);
+    let stored = peek(&dir, chain, &key.id()).map_err(file_error)?;
+    let next = match transition(Some(&stored.record), Event::HandOver, now()) {
+        Err(Refusal::Staged) => {
+            return Err(Failure::refused(format!(
+                "chain {chain}: this key waits for `cosigner begin`, so this cosigner does not know what it has signed. Take the state of \
+                 the signer that was used last. If other cosigners have begun, export from those"
+            )));
+        }
+        next => next?,
+    };
+
     writing(home, taken, || {
-        let opened = WatermarkFile::open(&home.watermarks(), chain, &key.id());
-        let handed_over =
-            opened.and_then(|(mut file, ..)| file.set_elsewhere(Some(Elsewhere::HandedOver)));
-        handed_over.map_err(|error| refused(home, chain, error))
+        let (mut file, ..) = WatermarkFile::open(&dir, chain, &key.id()).map_err(file_error)?;
+        file.commit(&next).map_err(file_error)
     })?;
     if is_proven { Ok(keep_proof(home, taken)?) } else { Ok(()) }
 }

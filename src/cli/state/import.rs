@@ -18,7 +18,8 @@ use crate::fs::read_text;
 use crate::home::{Home, TakenState, take_state};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{
-    Dialect, Fault, Mark, Record, WatermarkFile, highest, list, peek, read_state,
+    Dialect, Event, Fault, Mark, Record, Refusal, WatermarkFile, highest, list, peek, read_state,
+    transition,
 };
 
 /// How to do without a file that is refused.
@@ -94,7 +95,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
     let takes_back =
-        peek(&home.watermarks(), chain, &key.id()).is_ok_and(|it| it.record.elsewhere().is_some());
+        peek(&home.watermarks(), chain, &key.id()).is_ok_and(|it| !it.record.state().is_active());
     check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
     let mut text = String::new();
     let mut marks = Vec::new();
@@ -165,50 +166,47 @@ fn import(
         }
         Err(error) => return Err(refused(error)),
     };
-    // I2: `None`, never signed, is the least.
     let at = found.as_ref().map(Mark::hrs);
-    if let Some(hrs) = recorded.hrs().filter(|hrs| at < Some(*hrs)) {
-        return Err(Failure::refused(format!(
-            "chain {chain}: this home has: {}; the files say: {}. That is lower, and the watermark never goes down: \
-             nothing is imported",
-            words(Some(hrs)),
-            words(at)
-        )));
-    }
-    if recorded.elsewhere().is_some() {
-        check_votes_seen(home, taken, (chain, &id), at)?;
-    }
-    // I1: at the height, round and step that is recorded already, both must name the same content.
-    let merged = highest([recorded.mark().cloned(), found]);
-    let Some(mark) = merged.filter(|mark| recorded.mark() != Some(mark)) else {
-        let nothing = format!("nothing to raise: {}", described(recorded.mark()));
-        if recorded.elsewhere().is_none() {
-            return Ok(nothing);
+    let next = match transition(Some(&recorded), Event::Import(found.as_ref()), now()) {
+        Err(Refusal::NotHigher(hrs)) => {
+            return Err(Failure::refused(format!(
+                "chain {chain}: this home has: {}; the files say: {}. That is lower, and the watermark never goes down: \
+                 nothing is imported",
+                words(Some(hrs)),
+                words(at)
+            )));
         }
-        if recorded.mark().is_none() {
+        Err(Refusal::NeverSigned) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: {HANDED_OVER}. The files say that this key has never signed; a node that had a remote signer makes such a \
                  file, too. Give the file of the signer that was used last, or run `cosigner state raise` with a height that the chain \
                  has not reached. Nothing was changed"
             )));
         }
-        // The other signer has signed nothing.
-        writing(home, taken, || {
-            let (mut file, ..) = WatermarkFile::open(&dir, chain, &id).map_err(refused)?;
-            file.set_elsewhere(None).map_err(refused)
-        })?;
+        next => next?,
+    };
+    let nothing = format!("nothing to raise: {}", described(recorded.mark()));
+    if *next.record() == recorded {
+        return Ok(nothing);
+    }
+
+    if !recorded.state().is_active() {
+        check_votes_seen(home, taken, (chain, &id), at)?;
+    }
+    writing(home, taken, || {
+        let (mut file, ..) = WatermarkFile::open(&dir, chain, &id).map_err(refused)?;
+        file.commit(&next).map_err(refused)
+    })?;
+
+    if next.record().mark() == recorded.mark() {
         return Ok(format!(
             "{nothing}; this cosigner goes on above it{}. By this file nobody has signed since it was handed over. If another signer \
              has: do not start this cosigner, and import the file of that signer. One that was set up to take over must be stopped for \
              good, also if it has not signed yet",
             asks_next(taken)
         ));
-    };
-    let after = writing(home, taken, || {
-        let (mut file, ..) = WatermarkFile::open(&dir, chain, &id).map_err(refused)?;
-        file.write(&Record::moved_in(mark, now())).map_err(refused)?;
-        Ok(described(file.record().mark()))
-    })?;
+    }
+    let after = described(next.record().mark());
     let before = described(recorded.mark());
     Ok(format!("raised\nbefore: {before}\nnow: {after}{}", asks_next(taken)))
 }

@@ -15,7 +15,8 @@ use crate::node::{
 };
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
-    Elsewhere, Fault, FileError, Opened, Record, Stored, WatermarkFile, list, peek,
+    Event, Fault, FileCondition, FileError, Opened, Record, Refusal, Stored, Transition,
+    WatermarkFile, list, peek, transition,
 };
 
 /// Raise the watermark, so that nothing at or below a height is signed; repairs a damaged one
@@ -49,31 +50,38 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, height) = (&chain, args.height);
     let before = look(home, chain, &key, height)?;
     let disk = judge_disk(home, &taken, chain, &key)?;
-    // Whoever repairs a file, as a refusal has told him to, has not said that the other signer has stopped.
-    let stays = |it: &Elsewhere| match disk {
-        Disk::WentBack => true,
-        Disk::Unseen => before.is_damaged || *it == Elsewhere::HandedOver,
-        Disk::Current => before.is_damaged,
+    let file = if before.is_damaged { FileCondition::Damaged } else { disk };
+    let next = match transition(before.record.as_ref(), Event::Raise(height, file), now()) {
+        Err(Refusal::NotHigher(recorded)) => {
+            return Err(Failure::refused(format!(
+                "chain {chain}: {}; --height {height} would not raise it, and it never goes down. \
+                 Give a height that the chain has not reached yet",
+                words(Some(recorded))
+            )));
+        }
+        next => next?,
     };
-    let floor = Record::floor(height, now()).with_elsewhere(before.elsewhere.filter(stays));
-    let stays_handed_over = floor.elsewhere().is_some();
-    let takes_back = before.elsewhere.is_some() && !stays_handed_over;
+
+    let stays_handed_over = !next.record().state().is_active();
+    let was_inactive = before.record.is_some_and(|record| !record.state().is_active());
+    let takes_back = was_inactive && !stays_handed_over;
     check_meant(home, args.chain_id.as_ref(), chain, |_| takes_back)?;
-    if before.is_damaged || matches!(disk, Disk::WentBack) {
-        check_written(home, &taken, (chain, &key), floor.hrs())?;
+    if matches!(file, FileCondition::Damaged | FileCondition::RolledBack) {
+        check_written(home, &taken, (chain, &key), next.record().hrs())?;
     } else if takes_back {
-        check_votes_seen(home, &taken, (chain, &key), floor.hrs())?;
+        check_votes_seen(home, &taken, (chain, &key), next.record().hrs())?;
     }
     if takes_back && io::stdin().is_terminal() {
         let what = "was handed over to another signer, and this takes it back. If that one has stopped for good";
         confirm(format_args!("Chain {chain} {what}, type the chain id: "), chain.as_str())?;
     }
-    write(home, &taken, chain, &key, &floor)?;
+    write(home, &taken, chain, &key, &next)?;
+
     let signs = format!("It signs again once the chain is above {height}.");
-    let next = match (stays_handed_over, takes_back) {
+    let outcome = match (stays_handed_over, takes_back) {
         (true, _) => STAYS_HANDED_OVER.to_owned(),
         (_, true) => format!("{TAKEN_BACK}\n{signs}"),
-        _ if before.is_damaged || !matches!(disk, Disk::Current) => {
+        _ if file != FileCondition::Current => {
             format!("{MAY_BE_ELSEWHERE}\n{signs}")
         }
         _ => signs,
@@ -89,7 +97,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     };
     crate::cli::print(&format!(
         "chain {chain}: this cosigner signs nothing at or below height {height} any more, in any round\n\
-         before: {}\n{next}{others}",
+         before: {}\n{outcome}{others}",
         before.words
     ))
 }
@@ -120,30 +128,19 @@ fn key_to_raise(
 struct Before {
     words: String,
     is_damaged: bool,
-    elsewhere: Option<Elsewhere>,
+    /// The highest record that can be read.
+    record: Option<Record>,
 }
 
-/// Refuses a height that would not raise the file. The lock of the home keeps other processes from writing between this look and
+/// Reads the file, and refuses a height that would not repair it. The lock of the home keeps other processes from writing between this look and
 /// the write. A look alone changes nothing, so neither does a refusal.
 fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Before, Failure> {
     let dir = home.watermarks();
     let refused = |source: FileError| refused(home, chain, source);
     let fault = match peek(&dir, chain, key) {
         Ok(Stored { record, .. }) => {
-            let (floor, before) = (Record::floor(height, now()).hrs(), record.hrs());
-            // The same height once more takes back a handover.
-            if floor < before || (floor == before && record.elsewhere().is_none()) {
-                return Err(Failure::refused(format!(
-                    "chain {chain}: {}; --height {height} would not raise it, and it never goes down. \
-                     Give a height that the chain has not reached yet",
-                    words(before)
-                )));
-            }
-            return Ok(Before {
-                words: words(before),
-                is_damaged: false,
-                elsewhere: record.elsewhere(),
-            });
+            let words = words(record.hrs());
+            return Ok(Before { words, is_damaged: false, record: Some(record) });
         }
         Err(error) if is_damage(&error.fault) => error.fault,
         Err(error) => return Err(refused(error)),
@@ -161,37 +158,29 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
         _ => "damaged".to_owned(),
     };
     let opened = WatermarkFile::open_for_recovery(&dir, chain, key).map_err(refused)?;
-    let elsewhere = match opened {
-        Opened::Damaged { best: Some(best), .. } => best.elsewhere(),
-        _ => None,
+    let record = match opened {
+        Opened::Damaged { best, .. } => best,
+        Opened::Whole(_) => None,
     };
-    Ok(Before { words, is_damaged: true, elsewhere })
+    Ok(Before { words, is_damaged: true, record })
 }
 
-/// What is known of the disk of a node alone, for one chain. A member asks the others, and counts as current.
-enum Disk {
-    Current,
-    /// Nothing since a reboot can tell.
-    Unseen,
-    /// It has forgotten writes, which raising mends.
-    WentBack,
-}
-
+/// What is known of a standalone signer's disk, for one chain. A member asks the others, and counts as current.
 /// Refuses beside a process that signs with one of its keys.
 fn judge_disk(
     home: &Home,
     taken: &TakenState,
     chain: &ChainId,
     key: &KeyId,
-) -> Result<Disk, Failure> {
+) -> Result<FileCondition, Failure> {
     if taken.state.is_some() {
-        return Ok(Disk::Current);
+        return Ok(FileCondition::Current);
     }
     match check_lone_disk(&taken.keys, home) {
         Err(why @ NodeError::Running(_)) => Err(why.into()),
-        Err(NodeError::DiskWentBack(lost)) if lost.concerns(chain) => Ok(Disk::WentBack),
-        _ if !is_written_in_this_boot(home, chain, key) => Ok(Disk::Unseen),
-        _ => Ok(Disk::Current),
+        Err(NodeError::DiskWentBack(lost)) if lost.concerns(chain) => Ok(FileCondition::RolledBack),
+        _ if !is_written_in_this_boot(home, chain, key) => Ok(FileCondition::Unverified),
+        _ => Ok(FileCondition::Current),
     }
 }
 
@@ -202,12 +191,12 @@ fn write(
     taken: &TakenState,
     chain: &ChainId,
     key: &KeyId,
-    floor: &Record,
+    next: &Transition,
 ) -> Result<(), Failure> {
     let is_alone = taken.state.is_none();
     let after = if is_alone { above_lone_writes(home, chain, key) } else { 0 };
     before_writing(home, taken)?;
-    WatermarkFile::raise(&home.watermarks(), chain, key, floor, after)
+    WatermarkFile::replace(&home.watermarks(), chain, key, next, after)
         .map_err(|source| refused(home, chain, source))?;
     if is_alone {
         record_lone_disk(&taken.keys, home)?;

@@ -6,7 +6,7 @@ use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::raft::forget_in;
 use crate::types::ChainId;
-use crate::watermark::{WatermarkFile, peek};
+use crate::watermark::{Event, Refusal, WatermarkFile, peek, transition};
 
 /// Forget what was signed, for a test network that starts again from its first block
 ///
@@ -37,17 +37,17 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = key_of(&taken, Some(&args.chain_id))?;
     let (dir, id) = (home.watermarks(), key.id());
     let stored = peek(&dir, chain, &id);
-    let elsewhere = match stored.as_ref().map(|it| &it.record) {
-        // I2: its old signer goes on in the new network, too.
-        Ok(record) if record.awaits_begin() => {
+    let own = stored.as_ref().ok().map(|stored| &stored.record);
+    let next = match transition(own, Event::Reset, now()) {
+        Err(Refusal::Staged) => {
             return Err(Failure::refused(format!(
                 "chain {chain}: this key waits for `cosigner begin`, and has signed nothing here: there is nothing to reset. It goes on \
                  waiting in the new network"
             )));
         }
-        Ok(record) if record.elsewhere().is_some() => TAKES_BACK,
-        _ => "",
+        next => next?,
     };
+    let elsewhere = if own.is_some_and(|own| !own.state().is_active()) { TAKES_BACK } else { "" };
     let before = match stored {
         Ok(stored) => words(stored.record.hrs()),
         Err(error) => error.fault.to_string(),
@@ -77,7 +77,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             ))
         })?;
     }
-    WatermarkFile::reset(&dir, chain, &id, now()).map_err(|error| refused(home, chain, error))?;
+    WatermarkFile::replace(&dir, chain, &id, &next, 0)
+        .map_err(|error| refused(home, chain, error))?;
     crate::cli::print(&format!(
         "chain {chain}: never signed, without a ceiling: the first signature may be at any height\n\
          before: {before}\n"

@@ -15,7 +15,7 @@ use crate::signing::coordinator::signing_session::SigningRequest;
 use crate::signing::coordinator::{Coordinator, Present};
 use crate::signing::verified;
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Threshold, UnixMillis};
-use crate::watermark::{Mark, Record};
+use crate::watermark::{Mark, Record, Transition};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyResponse};
 
@@ -144,8 +144,7 @@ impl Context {
     /// have gone back (I8).
     pub(crate) fn catch_up(&mut self, chain: &ChainId, from: Option<Hrs>) {
         // A state recovery counts the writes of its own; and the record of a key that waits must stay what it is.
-        let signs =
-            |own: &&Record| self.participant.is_state_current() && own.elsewhere().is_none();
+        let signs = |own: &&Record| self.participant.is_state_current() && own.state().is_active();
         let own = self.participant.record(chain).filter(signs);
         let Some((own, key)) = own.zip(self.keys.get(chain)) else { return };
         let is_ahead = |hrs| Some(hrs) > own.hrs() && Some(hrs) >= from;
@@ -250,10 +249,10 @@ impl Context {
     pub(super) fn change_record(
         &mut self,
         chain: ChainId,
-        change: impl FnOnce(&mut Participant, &ChainId) -> Option<Record>,
+        change: impl FnOnce(&mut Participant, &ChainId) -> Option<Transition>,
     ) {
-        let record = change(&mut self.participant, &chain);
-        self.effects.extend(record.map(|record| Effect::Write { chain, record }));
+        let next = change(&mut self.participant, &chain);
+        self.effects.extend(next.map(|transition| Effect::Write { chain, transition }));
     }
 
     // ---- reports --------------------------------------------------------------------------------
@@ -268,7 +267,7 @@ impl Context {
         let misfit = self.misfits.own(&chain, self.now).cloned();
         let (setups, unable) = (self.participant.setups(&chain), self.own_inability(&chain));
         let (unserved, now) = (!self.keys.contains_key(&chain), self.wall);
-        let has_begun = self.participant.record(&chain).is_some_and(|it| it.elsewhere().is_none());
+        let has_begun = self.participant.record(&chain).is_some_and(|it| it.state().is_active());
         Report {
             chain,
             key,
@@ -286,8 +285,7 @@ impl Context {
 
     /// Whether this member counts a chain as another signer's, while a member with a proven disk does not. Where all do, nothing has failed.
     fn is_handed_over_only_here(&self, chain: &ChainId) -> bool {
-        let is_elsewhere =
-            self.participant.record(chain).is_some_and(|it| it.elsewhere().is_some());
+        let is_elsewhere = self.participant.record(chain).is_some_and(|it| !it.state().is_active());
         let goes_on = |peer: &Peer| peer.seen.state_current && peer.seen.begun.contains(chain);
         is_elsewhere && self.peers.values().any(goes_on)
     }

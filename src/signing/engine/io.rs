@@ -14,7 +14,7 @@ use crate::signing::coordinator::raw_session::RawReply;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
 use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Signature, Threshold};
-use crate::watermark::{Mark, Record, Told, Watermarked};
+use crate::watermark::{Mark, Record, Told, Transition, Watermarked};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::Starting;
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
@@ -174,7 +174,7 @@ pub enum Effect {
     /// Write a record durably into the watermark file of a chain. The write is never cancelled.
     Write {
         chain: ChainId,
-        record: Record,
+        transition: Transition,
     },
     /// Store that a member has begun an incarnation: on disk, then in the boot record. Answered by
     /// [`Input::IncarnationStored`] or [`Input::IncarnationNotStored`].
@@ -189,7 +189,7 @@ pub enum Effect {
         /// The highest incarnation of each other member.
         incarnations: Vec<SignedIncarnation>,
         /// Watermarks of chains that are not in the settings.
-        unconfigured_chains: Vec<(ChainId, KeyId, Record)>,
+        unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },
     /// Forget all that is stored of these numbers: their members have left, or are new.
     ForgetMembers(BTreeSet<MemberId>),

@@ -28,7 +28,7 @@ use crate::types::{
     Algorithm, ChainId, ClusterKey, Height, Incarnation, KeyId, MemberId, PublicKey, Round,
     SetupHash, Signature, Threshold, Timestamp, UnixMillis,
 };
-use crate::watermark::{JumpLimit, Record, SlotDisk, WatermarkFile};
+use crate::watermark::{JumpLimit, Record, SlotDisk, Transition, WatermarkFile};
 
 /// When every test begins.
 pub(super) const WALL: UnixMillis = UnixMillis(1_700_000_000_000);
@@ -92,7 +92,7 @@ pub(super) struct Node {
     pub(super) bytes: MemoryDisk,
     pub(super) engine: Engine<TestRng>,
     pub(super) file: WatermarkFile<MemoryDisk>,
-    pub(super) writes: VecDeque<Record>,
+    pub(super) writes: VecDeque<Transition>,
     /// Writes stay in the queue until [`Cluster::write_all`].
     pub(super) slow_disk: bool,
     pub(super) replies: Vec<Conclusion>,
@@ -125,7 +125,7 @@ pub(super) enum Keeps {
     Begin(u64),
     Adopt {
         incarnations: Vec<SignedIncarnation>,
-        unconfigured_chains: Vec<(ChainId, KeyId, Record)>,
+        unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     },
     Prove,
 }
@@ -700,8 +700,8 @@ impl Cluster {
 
     /// The disk of a member catches up.
     pub(super) fn write_all(&mut self, member: MemberId) {
-        while let Some(record) = self.nodes.get_mut(&member).unwrap().writes.pop_front() {
-            let receipt = self.nodes.get_mut(&member).unwrap().file.write(&record).unwrap();
+        while let Some(next) = self.nodes.get_mut(&member).unwrap().writes.pop_front() {
+            let receipt = self.nodes.get_mut(&member).unwrap().file.commit(&next).unwrap();
             self.input(member, Input::Written { chain: chain(), receipt });
         }
     }
@@ -738,8 +738,9 @@ impl Cluster {
             }
             Keeps::Adopt { incarnations, unconfigured_chains } => {
                 node.disk.record(&incarnations);
-                let unconfigured_chains =
-                    unconfigured_chains.into_iter().map(|(chain, key, it)| ((chain, key), it));
+                let unconfigured_chains = unconfigured_chains
+                    .into_iter()
+                    .map(|(chain, key, next)| ((chain, key), next.record().clone()));
                 node.disk.unconfigured_chains.extend(unconfigured_chains);
                 Input::Adopted
             }
@@ -807,7 +808,7 @@ impl Cluster {
         let node = self.nodes.get_mut(&me).unwrap();
         for effect in node.engine.take_effects() {
             match effect {
-                Effect::Write { record, .. } => node.writes.push_back(record),
+                Effect::Write { transition, .. } => node.writes.push_back(transition),
                 Effect::Send { link: LinkId(link), message } => {
                     let to = id(link % 100);
                     self.wire.push_back((me, to, message));

@@ -471,7 +471,7 @@ fn a_member_has_only_a_few_orders_waiting() {
     for (member, request) in requests {
         if member == to {
             let message = Message::RawShareRequest(request);
-            let input = crate::signing::Input::Message { peer: id(1), link, message };
+            let input = Input::Message { peer: id(1), link, message };
             engine.handle(input, cluster.now, cluster.wall);
         }
     }
@@ -521,7 +521,7 @@ fn votes_are_computed_before_raw_bytes() {
     let (now, wall) = (cluster.now, cluster.wall);
     let engine = &mut cluster.nodes.get_mut(&to).unwrap().engine;
     for message in [Message::RawShareRequest(raw), Message::ShareRequest(vote)] {
-        engine.handle(crate::signing::Input::Message { peer: id(1), link, message }, now, wall);
+        engine.handle(Input::Message { peer: id(1), link, message }, now, wall);
     }
     assert!(engine.has_raw_work());
     assert!(engine.work(now), "the vote");

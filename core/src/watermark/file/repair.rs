@@ -12,6 +12,7 @@ use crate::watermark::merge::merge;
 use crate::watermark::pair::{check_owner, follows, newest, readable};
 use crate::watermark::rule::Record;
 use crate::watermark::slot::{Stored, file_name};
+use crate::watermark::transition::{Lifts, Transition};
 
 /// A watermark file opened by a cosigner that can ask its peers for a lost record (I8).
 #[derive(Debug)]
@@ -179,6 +180,28 @@ impl WatermarkFile {
         }
     }
 
+    /// Replaces a file, whole or damaged, by the result of [`Event::Raise`] or [`Event::Reset`].
+    /// A raised file gets sequence numbers above `after`.
+    ///
+    /// [`Event::Raise`]: crate::watermark::Event::Raise
+    /// [`Event::Reset`]: crate::watermark::Event::Reset
+    ///
+    /// # Errors
+    /// [`FileError`] as for [`Self::raise`] and [`Self::reset`].
+    pub fn replace(
+        dir: &Path,
+        chain: &ChainId,
+        key: &KeyId,
+        transition: &Transition,
+        after: u64,
+    ) -> Result<(), FileError> {
+        let record = transition.record();
+        match transition.lifts {
+            Lifts::CeilingAndWatermark => Self::reset(dir, chain, key, record.at()),
+            Lifts::Nothing | Lifts::Ceiling => Self::raise(dir, chain, key, record, after),
+        }
+    }
+
     /// [`Self::open_for_recovery`] by its name in 0.1.0.
     #[doc(hidden)]
     pub fn open_for_fence(dir: &Path, chain: &ChainId, key: &KeyId) -> Result<Opened, FileError> {
@@ -221,6 +244,18 @@ impl Repair {
         let disk = FileDisk::open(&self.path)?;
         let (file, _, receipt) = WatermarkFile::open_on(disk, &self.path, &self.chain, &self.key)?;
         Ok((file, receipt))
+    }
+
+    /// The same for the result of a transition.
+    ///
+    /// # Errors
+    /// [`FileError`] as for [`Self::write`].
+    pub fn commit(
+        self,
+        transition: &Transition,
+        after: u64,
+    ) -> Result<(WatermarkFile, Watermarked), FileError> {
+        self.write_after(transition.record(), after)
     }
 
     fn put(&self, record: &Record, after: u64) -> Result<(), FileError> {

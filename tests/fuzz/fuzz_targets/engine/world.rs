@@ -11,7 +11,7 @@ use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::Settled;
 use cosigner::signing::{Effect, Engine, EngineOptions, Input, Starting, Task, Verdict};
 use cosigner::types::{Height, Incarnation, MemberId, UnixMillis};
-use cosigner::watermark::{JumpLimit, Record, SLOT_BYTES, SlotDisk, Stored, WatermarkFile};
+use cosigner::watermark::{JumpLimit, Record, SLOT_BYTES, SlotDisk, Stored, Transition, WatermarkFile};
 
 use super::keys::{CHAIN, CHEAT, Rng, id, incarnation, key, signed_incarnation};
 use super::oracle::{Asked, Oracle, take_gave};
@@ -48,7 +48,7 @@ impl SlotDisk for MemoryDisk {
 struct Seat {
     engine: Engine<Rng>,
     file: WatermarkFile<MemoryDisk>,
-    writes: VecDeque<Record>,
+    writes: VecDeque<Transition>,
     is_slow: bool,
     tasks: VecDeque<Task>,
     incarnations: VecDeque<(MemberId, Incarnation)>,
@@ -178,9 +178,9 @@ impl World {
     /// One write returns, or one held message arrives.
     pub fn one_write(&mut self, at: MemberId) -> bool {
         let seat = self.seats.get_mut(&at).unwrap();
-        let Some(record) = seat.writes.pop_front() else { return false };
+        let Some(next) = seat.writes.pop_front() else { return false };
         // Refuses to go back, and two contents at one place.
-        let receipt = seat.file.write(&record).unwrap();
+        let receipt = seat.file.commit(&next).unwrap();
         self.input(at, Input::Written { chain: CHAIN.clone(), receipt });
         true
     }
@@ -305,7 +305,7 @@ impl World {
                     self.heard.push((at, message));
                 }
             }
-            Effect::Write { record, .. } => seat.writes.push_back(record),
+            Effect::Write { transition, .. } => seat.writes.push_back(transition),
             Effect::StoreIncarnation(signed_incarnation) => {
                 assert_eq!(signed_incarnation.member(), id(CHEAT), "nobody else has begun again");
                 seat.incarnations

@@ -1,0 +1,234 @@
+//! The state machine of a key: the one function that changes a [`KeyState`](super::KeyState).
+//!
+//! Start-up, state recovery, resharing and every command describe what has happened as an
+//! [`Event`]. [`transition`] turns it into a [`Transition`] or a [`Refusal`], and a watermark file
+//! takes the `Transition`. The function is pure, so the model and the simulation run it, too.
+//!
+//! It judges the values that it is given. The caller has to know that its disk is current (I8), that
+//! enough peers have answered, and that the operator has confirmed a command.
+
+mod commands;
+mod peers;
+mod provision;
+#[cfg(test)]
+mod tests;
+
+use super::merge::Told;
+use super::rule::{Mark, Record};
+use crate::types::{Height, Hrs, Threshold, UnixMillis};
+
+/// Something that can change the state of a key on one cosigner.
+#[derive(Clone, Copy, Debug)]
+pub enum Event<'a> {
+    /// `state ceiling` sets or removes the ceiling.
+    SetCeiling(Option<Height>),
+    /// `state export` and `share export` give the key to another signer.
+    HandOver,
+    /// `state raise`: the operator says that no signer has signed above this height.
+    Raise(Height, FileCondition),
+    /// `state import`: the operator gives the last signature of another signer, if it has one.
+    Import(Option<&'a Mark>),
+    /// `state reset` forgets all signatures, for a test network that restarts.
+    Reset,
+    /// Enough operators have approved the last signature of the previous signer (`begin`).
+    Begin {
+        /// That signature.
+        last: &'a Mark,
+        /// The records of the peers that are already active.
+        active: &'a [Told],
+    },
+    /// The cosigner starts or reloads without the chain in its settings.
+    LeaveOut,
+    /// Peers report their records of a chain that this cosigner serves, in a state recovery or a
+    /// reshare.
+    Learn(Reports<'a>),
+    /// The same in a state recovery, for a chain that it does not serve.
+    LearnUnserved(Reports<'a>),
+    /// The result of [`Self::LearnUnserved`] reaches a file that may have changed meanwhile.
+    StoreUnserved {
+        /// That result.
+        learnt: &'a Transition,
+        /// Whether the file is damaged.
+        is_damaged: bool,
+    },
+    /// Peers with a current disk report that they are active, and this cosigner is not.
+    Follow(Reports<'a>),
+    /// A chain is added to a stopped home that already has a watermark for its key.
+    AddChain {
+        /// The initial record that the operator asks for, if any.
+        first: Option<&'a Record>,
+        /// The lowest generation of shares that may still be used.
+        lowest: u32,
+    },
+    /// A running cosigner gets a key that is not in its member list, but has a watermark for it.
+    AddKey {
+        /// The initial record that the operators have approved.
+        first: &'a Record,
+        /// Whether these are the first shares of the key.
+        is_first_generation: bool,
+        /// The lowest generation of shares that may still be used.
+        lowest: u32,
+    },
+    /// A reshare brings the holders' records of a chain that this cosigner does not serve.
+    JoinHolders {
+        /// Their records.
+        records: &'a [Record],
+        /// The threshold of the key.
+        threshold: Threshold,
+        /// The lowest generation of shares that may still be used.
+        lowest: u32,
+        /// Whether this cosigner had a share before.
+        has_share: bool,
+    },
+}
+
+/// What peers report about one key.
+#[derive(Clone, Copy, Debug)]
+pub struct Reports<'a> {
+    /// One record from each peer.
+    pub told: &'a [Told],
+    /// The threshold of the key, which says how many peers must agree on a limit.
+    pub threshold: Threshold,
+    /// The lowest generation of shares that may still be used, whatever the peers report.
+    pub lowest: u32,
+}
+
+/// What is known about a watermark file before `state raise` replaces it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FileCondition {
+    /// It is current, or a state recovery will check it at the next start.
+    Current,
+    /// Nothing has checked it since the machine booted.
+    Unverified,
+    /// It has been rolled back.
+    RolledBack,
+    /// It cannot be read completely.
+    Damaged,
+}
+
+/// Why an event does not apply to a key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The event needs a record, and none can be read.
+    #[error("the watermark is missing or cannot be read")]
+    NoRecord,
+    /// The key is staged, so its last signature is unknown here.
+    #[error("the key is staged")]
+    Staged,
+    /// The key is staged, left out or handed over.
+    #[error("the key is not active")]
+    Inactive,
+    /// The event would activate a key that is active already.
+    #[error("the key is already active")]
+    AlreadyActive,
+    /// The event would not raise the watermark, which is given (I2).
+    #[error("the watermark is already at {0}")]
+    NotHigher(Hrs),
+    /// A state without a signature does not show that another signer has left the key unused.
+    #[error("the state says that the key has never signed")]
+    NeverSigned,
+    /// The active peers are too few to show that no other signer has the key.
+    #[error("too few other cosigners are active")]
+    TooFewActive,
+}
+
+/// The next record of a key. Only [`transition`] and the double-sign rule create one.
+///
+/// ```
+/// # use cosigner_core::types::UnixMillis;
+/// # use cosigner_core::watermark::{Event, Record, Transition, transition};
+/// let record = Record::never_signed(UnixMillis(0));
+/// let next: Transition = transition(Some(&record), Event::HandOver, UnixMillis(0)).unwrap();
+/// ```
+/// ```compile_fail
+/// # use cosigner_core::types::UnixMillis;
+/// # use cosigner_core::watermark::{Record, Transition};
+/// let record = Record::never_signed(UnixMillis(0));
+/// let next: Transition = Transition::of_vote(record);
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use = "a transition takes effect only when it is written"]
+pub struct Transition {
+    record: Record,
+    pub(super) lifts: Lifts,
+}
+
+/// Which of the limits that otherwise only tighten an event may lift.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Lifts {
+    Nothing,
+    Ceiling,
+    CeilingAndWatermark,
+}
+
+impl Transition {
+    /// The record after a vote that the double-sign rule has permitted.
+    pub(crate) const fn of_vote(record: Record) -> Self {
+        Self { record, lifts: Lifts::Nothing }
+    }
+
+    /// The next record.
+    pub const fn record(&self) -> &Record {
+        &self.record
+    }
+
+    /// The next record, with the limits of `current` that this transition may not lift.
+    pub(super) fn applied_to(&self, current: &Record) -> Record {
+        match self.lifts {
+            Lifts::Nothing => self.record.clone().keeping_limits_of(current),
+            Lifts::Ceiling | Lifts::CeilingAndWatermark => {
+                self.record.clone().with_lowest(current.lowest())
+            }
+        }
+    }
+}
+
+/// Applies an event to the record of a key. `own` is `None` if no record can be read.
+///
+/// Whatever the event, retired generations of shares stay retired. Only [`Event::SetCeiling`] and
+/// [`Event::Reset`] lift a ceiling, and only [`Event::Reset`] lowers the watermark.
+///
+/// # Errors
+/// [`Refusal`] if the event does not apply to the key in its present state.
+pub fn transition(
+    own: Option<&Record>,
+    event: Event<'_>,
+    now: UnixMillis,
+) -> Result<Transition, Refusal> {
+    let existing = own.ok_or(Refusal::NoRecord);
+    let record = match event {
+        Event::SetCeiling(ceiling) => commands::set_ceiling(existing?, ceiling)?,
+        Event::HandOver => commands::hand_over(existing?)?,
+        Event::Raise(height, file) => commands::raise(own, height, file, now)?,
+        Event::Import(last) => commands::import(existing?, last, now)?,
+        Event::Reset => commands::reset(own, now)?,
+        Event::Begin { last, active } => commands::begin(existing?, last, active, now)?,
+        Event::LeaveOut => commands::leave_out(existing?),
+        Event::Learn(reports) => peers::learn(own, reports, now),
+        Event::LearnUnserved(reports) => peers::learn_unserved(own, reports, now),
+        Event::StoreUnserved { learnt, is_damaged } => {
+            peers::store_unserved(own, learnt.record(), is_damaged)
+        }
+        Event::Follow(reports) => peers::follow(existing?, reports, now)?,
+        Event::AddChain { first, lowest } => {
+            provision::add_chain(existing?, first).with_lowest(lowest)
+        }
+        Event::AddKey { first, is_first_generation, lowest } => {
+            provision::add_key(existing?, first, is_first_generation, now).with_lowest(lowest)
+        }
+        Event::JoinHolders { records, threshold, lowest, has_share } => {
+            provision::join_holders(own, records, threshold, has_share, now).with_lowest(lowest)
+        }
+    };
+
+    let lifts = match event {
+        Event::SetCeiling(_) => Lifts::Ceiling,
+        Event::Reset => Lifts::CeilingAndWatermark,
+        _ => Lifts::Nothing,
+    };
+    let mut next = Transition { record, lifts };
+    if let Some(own) = own {
+        next.record = next.applied_to(own);
+    }
+    Ok(next)
+}

@@ -1,0 +1,107 @@
+//! Events that come from this cosigner's own operator.
+
+use super::{FileCondition, Refusal};
+use crate::types::{Height, UnixMillis};
+use crate::watermark::key_state::KeyState;
+use crate::watermark::merge::{Told, highest};
+use crate::watermark::rule::{Elsewhere, Mark, Record};
+
+pub(super) fn set_ceiling(own: &Record, ceiling: Option<Height>) -> Result<Record, Refusal> {
+    // An inactive key passes its ceiling on to its peers, so that ceiling must be removable. Any
+    // other change is refused, because the operator would expect it to activate the key.
+    let removes_ceiling = ceiling.is_none() && own.set_ceiling().is_some();
+    if !own.state().is_active() && !removes_ceiling {
+        return Err(Refusal::Inactive);
+    }
+    Ok(own.clone().with_ceiling(ceiling))
+}
+
+pub(super) fn hand_over(own: &Record) -> Result<Record, Refusal> {
+    // The next signer would start below the signatures of the previous one.
+    if own.state() == KeyState::Staged {
+        return Err(Refusal::Staged);
+    }
+    Ok(own.clone().with_elsewhere(Some(Elsewhere::HandedOver)))
+}
+
+pub(super) fn leave_out(own: &Record) -> Record {
+    if own.state().is_active() {
+        own.clone().with_elsewhere(Some(Elsewhere::LeftOut))
+    } else {
+        own.clone()
+    }
+}
+
+/// Raising an inactive key also activates it, unless the operator may only be repairing the file.
+pub(super) fn raise(
+    own: Option<&Record>,
+    height: Height,
+    file: FileCondition,
+    now: UnixMillis,
+) -> Result<Record, Refusal> {
+    let floor = Record::floor(height, now);
+    let Some(own) = own else { return Ok(floor) };
+
+    // A repair or an activation may repeat the present height.
+    let may_repeat = file == FileCondition::Damaged || !own.state().is_active();
+    if let Some(recorded) = own.hrs()
+        && (floor.hrs() < Some(recorded) || (floor.hrs() == Some(recorded) && !may_repeat))
+    {
+        return Err(Refusal::NotHigher(recorded));
+    }
+
+    // A refused start tells the operator to raise the file. That does not mean that the other
+    // signer has stopped.
+    let stays_inactive = match file {
+        FileCondition::Current => false,
+        FileCondition::Unverified => own.elsewhere() == Some(Elsewhere::HandedOver),
+        FileCondition::RolledBack | FileCondition::Damaged => true,
+    };
+    Ok(floor.with_elsewhere(own.elsewhere().filter(|_| stays_inactive)))
+}
+
+/// Importing the last signature of the other signer activates the key.
+pub(super) fn import(
+    own: &Record,
+    last: Option<&Mark>,
+    now: UnixMillis,
+) -> Result<Record, Refusal> {
+    let imported = last.map(Mark::hrs);
+    if let Some(recorded) = own.hrs().filter(|recorded| imported < Some(*recorded)) {
+        return Err(Refusal::NotHigher(recorded));
+    }
+
+    // I1: at the recorded height, round and step, both must name the same content.
+    match highest([own.mark().cloned(), last.cloned()]) {
+        Some(mark) if own.mark() != Some(&mark) => Ok(Record::moved_in(mark, now)),
+        // A node with a remote signer writes such a file, too.
+        None if !own.state().is_active() => Err(Refusal::NeverSigned),
+        _ => Ok(own.clone().with_elsewhere(None)),
+    }
+}
+
+pub(super) fn reset(own: Option<&Record>, now: UnixMillis) -> Result<Record, Refusal> {
+    // The previous signer keeps signing in the restarted network.
+    if own.map(Record::state) == Some(KeyState::Staged) {
+        return Err(Refusal::Staged);
+    }
+    Ok(Record::never_signed(now))
+}
+
+/// One record raises the watermark and activates the key, so no crash can separate the two (I2).
+pub(super) fn begin(
+    own: &Record,
+    last: &Mark,
+    active: &[Told],
+    now: UnixMillis,
+) -> Result<Record, Refusal> {
+    if own.state().is_active() {
+        return Err(Refusal::AlreadyActive);
+    }
+
+    // The operator of an active peer may have had a later state, and that peer's disk can be lost.
+    let peer_marks = active.iter().map(|peer| peer.record.mark());
+    let marks = peer_marks.chain([own.mark(), Some(last)]);
+    let mark = highest(marks.map(Option::<&Mark>::cloned)).ok_or(Refusal::NeverSigned)?;
+    Ok(Record::moved_in(mark, now))
+}

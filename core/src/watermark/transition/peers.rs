@@ -1,0 +1,63 @@
+//! Events that bring the records of other cosigners (I8). Only [`follow`] activates a key.
+
+use super::{Refusal, Reports};
+use crate::types::UnixMillis;
+use crate::watermark::merge::{merge, merge_records};
+use crate::watermark::rule::{Elsewhere, Record};
+
+/// The own record with the highest watermark and the limits that enough peers report.
+pub(super) fn merged(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
+    let changed = merge_records(own, reports.told, reports.threshold, now);
+    let record = changed.or_else(|| own.cloned()).unwrap_or_else(|| Record::never_signed(now));
+    record.with_lowest(reports.lowest)
+}
+
+pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis) -> Record {
+    let record = merged(own, reports, now);
+
+    // A report may be outdated, or come from a disk that was rolled back.
+    let elsewhere = record.elsewhere().or(own.and_then(Record::elsewhere));
+    record.with_elsewhere(elsewhere)
+}
+
+pub(super) fn learn_unserved(
+    own: Option<&Record>,
+    reports: Reports<'_>,
+    now: UnixMillis,
+) -> Record {
+    let record = merged(own, reports, now);
+
+    // A disk that does not know the chain may have left it out before it was rolled back.
+    let unknown = own.is_none().then_some(Elsewhere::LeftOut);
+    let elsewhere = own.and_then(Record::elsewhere).or(record.elsewhere()).or(unknown);
+    record.with_elsewhere(elsewhere)
+}
+
+pub(super) fn store_unserved(own: Option<&Record>, learnt: &Record, is_damaged: bool) -> Record {
+    if !is_damaged {
+        // A reshare may have raised the file since the recovery read it (I2).
+        let newer = own.filter(|own| learnt.hrs() < own.hrs());
+        return newer.unwrap_or(learnt).clone().keeping_limits_of(learnt);
+    }
+
+    // The recovery has not seen the readable part of this file, so never go below that (I2).
+    let raised = merge(own, [learnt.mark()], learnt.at());
+    let record = raised.or_else(|| own.cloned()).unwrap_or_else(|| learnt.clone());
+
+    // The lost slot may have said that the chain was left out.
+    let known = own.and_then(Record::elsewhere).or(learnt.elsewhere());
+    record.keeping_limits_of(learnt).with_elsewhere(known.or(Some(Elsewhere::LeftOut)))
+}
+
+pub(super) fn follow(
+    own: &Record,
+    reports: Reports<'_>,
+    now: UnixMillis,
+) -> Result<Record, Refusal> {
+    if own.state().is_active() {
+        return Err(Refusal::AlreadyActive);
+    }
+
+    let record = merged(Some(own), reports, now);
+    if record.state().is_active() { Ok(record) } else { Err(Refusal::TooFewActive) }
+}

@@ -18,7 +18,7 @@ use crate::node::{NodeError, check_disk_of};
 use crate::privval::Version;
 use crate::service::{Identity, KeyFacts};
 use crate::types::ChainId;
-use crate::watermark::{Record, peek};
+use crate::watermark::{KeyState, Record, peek};
 
 /// Check whether this home is fit to start
 ///
@@ -277,7 +277,11 @@ fn watermark(loaded: &LoadedWatermark) -> String {
     if record.is_some_and(Record::awaits_begin) {
         return format!("to be given by `cosigner begin`{damage}");
     }
-    let ceiling = record.and_then(Record::ceiling).map(|at| format!(", ceiling {at}"));
+    let limit = match record.map(Record::state) {
+        None | Some(KeyState::Active) => String::new(),
+        Some(KeyState::ActiveUpTo(ceiling)) => format!(", ceiling {ceiling}"),
+        Some(inactive) => format!(", {inactive}"),
+    };
     let words = super::state::words(record.and_then(Record::hrs));
-    format!("{words}{damage}{}", ceiling.unwrap_or_default())
+    format!("{words}{damage}{limit}")
 }

@@ -25,7 +25,7 @@ use crate::node::{
 };
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
 use crate::watermark::{
-    self, Fault, FileError, Mark, Record, Stored, WatermarkFile, is_floor, peek,
+    self, Fault, FileError, KeyState, Mark, Record, Stored, WatermarkFile, is_floor, peek,
 };
 
 pub(super) use export::{hand_over, is_current, signed_elsewhere};
@@ -177,6 +177,7 @@ fn as_json(
             "step": mark.hrs().step.number(),
         })),
         "signbytes": sign_bytes.map(hex::encode_upper),
+        "key_state": stored.record.state().code(),
         "ceiling": stored.record.ceiling().map(Height::get),
         "writes": stored.seq,
         "at_unix_ms": stored.record.at().0,
@@ -186,11 +187,12 @@ fn as_json(
 fn as_text(stored: &Stored) -> String {
     let Stored { chain, key, record, .. } = stored;
     let mut lines = vec![format!("chain {chain}, key {key}")];
-    if record.awaits_begin() {
-        lines.push(AWAITS_BEGIN.to_owned());
-    } else {
-        lines.push(described(record.mark()));
-        lines.extend(record.elsewhere().map(|_| HANDED_OVER.to_owned()));
+    match record.state() {
+        KeyState::Staged => lines.push(format!("staged: {AWAITS_BEGIN}")),
+        KeyState::LeftOut | KeyState::HandedOver => {
+            lines.extend([described(record.mark()), HANDED_OVER.to_owned()]);
+        }
+        active => lines.extend([described(record.mark()), active.to_string()]),
     }
     if let Some(ceiling) = record.set_ceiling() {
         lines.push(format!("ceiling {ceiling}, nothing above this height is signed"));

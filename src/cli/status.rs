@@ -98,13 +98,11 @@ impl Display for Screen<'_> {
 
 fn put_chain(chain: &ChainStatus, out: &mut Formatter<'_>) -> fmt::Result {
     let ChainStatus { id, backend, threshold, members, counts, address, valcons, .. } = chain;
-    write!(out, "\n{id}  {backend}, {threshold}-of-{members}  watermark ")?;
+    write!(out, "\n{id}  {backend}, {threshold}-of-{members}  {}", chain.state())?;
     match chain.watermark {
-        Some(mark) => write!(out, "{}/{}/{}", mark.height, mark.round, mark.step)?,
-        None => write!(out, "never signed")?,
-    }
-    if let Some(ceiling) = chain.ceiling {
-        write!(out, "  ceiling {ceiling}")?;
+        _ if chain.awaits_begin() => {}
+        Some(mark) => write!(out, "  watermark {}/{}/{}", mark.height, mark.round, mark.step)?,
+        None => write!(out, "  watermark never signed")?,
     }
     write!(out, "\n  address {address}  {valcons}\n  signed {}  ", counts.signed)?;
     write!(

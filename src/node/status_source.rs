@@ -243,6 +243,7 @@ impl StatusSource {
         let ChainSnapshot {
             watermark,
             ceiling,
+            record,
             nonces_ready,
             key_fault,
             misfit,
@@ -283,6 +284,7 @@ impl StatusSource {
                 round: round.get(),
                 step: step.number(),
             }),
+            key_state: record.map(|record| record.state().code().to_owned()),
             ceiling: ceiling.map(Height::get),
             key_fault: key_fault.map(|fault| KeyFaultStatus {
                 cause: fault.word().to_owned(),

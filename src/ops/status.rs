@@ -181,7 +181,10 @@ pub struct ChainStatus {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared_height: Option<i64>,
     pub watermark: Option<WatermarkStatus>,
-    /// Height above which nothing is signed.
+    /// `staged`, `active` or `handed_over`. Earlier releases do not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_state: Option<String>,
+    /// Height above which nothing is signed; 1 if the key is not active.
     pub ceiling: Option<i64>,
     /// The last signature for a validator of this node.
     pub last_signed: Option<LastSigned>,

@@ -54,6 +54,15 @@ impl KeyState {
     pub const fn is_active(self) -> bool {
         matches!(self, Self::Active | Self::ActiveUpTo(_))
     }
+
+    /// The value of `key_state` in JSON output.
+    pub const fn code(self) -> &'static str {
+        match self {
+            Self::Staged => "staged",
+            Self::Active | Self::ActiveUpTo(_) => "active",
+            Self::LeftOut | Self::HandedOver => "handed_over",
+        }
+    }
 }
 
 /// The words that operators see. A key that was left out has to be treated as handed over.

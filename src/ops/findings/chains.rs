@@ -2,7 +2,6 @@
 
 use super::{Finding, NotReady};
 use crate::history::Vote;
-use crate::ops::status::ready::HANDED_OVER;
 use crate::ops::status::{ChainStatus, RawRefusal, Status, ValidatorStatus};
 use crate::ops::view::View;
 use crate::types::Round;
@@ -221,7 +220,7 @@ fn ceiling(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Findin
         words(own)
     );
     let remedy = "give all cosigners the same one, or none: see `cosigner state ceiling --help`";
-    (own.ceiling != other.ceiling && own.ceiling != HANDED_OVER && other.ceiling != HANDED_OVER)
+    (own.ceiling != other.ceiling && own.state().is_active() && other.state().is_active())
         .then(|| Finding::warning("settings_differ", text, remedy).of_member(member))
 }
 

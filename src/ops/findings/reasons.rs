@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::Finding;
-use crate::ops::status::ready::{HANDED_OVER, Line, NotReady};
+use crate::ops::status::ready::{Line, NotReady};
 use crate::ops::status::{ChainStatus, Status};
 use crate::ops::view::View;
 
@@ -39,7 +39,7 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
 fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
     let reason = NotReady::of(line.word);
     let (meaning, remedy) = reason.map_or(("it is not ready", "read its log"), in_words);
-    let handed_over = line.chain.filter(|it| it.ceiling == HANDED_OVER);
+    let handed_over = line.chain.filter(|chain| !chain.state().is_active());
     let awaits_begin = reason == Some(NotReady::CeilingReached)
         && line.chain.is_some_and(ChainStatus::awaits_begin);
     let meaning = if awaits_begin {

@@ -42,6 +42,7 @@ fn status(chain: &str, validator: &str) -> Status {
             rpc: None,
             compared_height: None,
             watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),
+            key_state: None,
             ceiling: None,
             last_signed: Some(LastSigned {
                 height: 7,

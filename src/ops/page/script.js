@@ -293,10 +293,15 @@ function chain(id) {
   return made;
 }
 
-function showFacts({ id, watermark, ceiling, threshold, members: of, last_denied: denied, compared_height: compared }, now) {
+function stateInWords(state, ceiling) {
+  if (state === "handed_over") return "handed over";
+  return ceiling === null ? "active" : `active up to height ${ceiling}`;
+}
+
+function showFacts({ id, watermark, key_state: state, ceiling, threshold, members: of, last_denied: denied, compared_height: compared }, now) {
   const mark = watermark ? `watermark ${watermark.height}/${watermark.round}/${watermark.step}` : "never signed";
   const { newest, facts: place } = chain(id);
-  const facts = [mark, ceiling === null ? "no ceiling" : `ceiling ${ceiling}`];
+  const facts = state === "staged" ? ["staged"] : [mark, stateInWords(state, ceiling)];
   if (of > 1) facts.push(`${threshold} of ${of} sign`);
   if (compared) facts.push(`blocks compared up to ${compared}`);
   if (newest) facts.unshift(`last vote ${ago(newest, now)}`);

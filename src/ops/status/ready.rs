@@ -3,9 +3,8 @@
 use std::fmt;
 
 use super::{ChainStatus, GET_KEY, MemberStatus, MissingStatus, RecoveryStatus, Status};
-
-/// The ceiling of a chain that was handed over.
-pub(in crate::ops) const HANDED_OVER: Option<i64> = Some(1);
+use crate::types::Height;
+use crate::watermark::KeyState;
 
 /// A reason for `503` on `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -101,12 +100,12 @@ impl NotReady {
             // At most later rounds of that height are still signed.
             Self::CeilingReached => {
                 let height = chain.watermark.map(|mark| mark.height);
-                chain.ceiling == HANDED_OVER
+                !chain.state().is_active()
                     || chain.ceiling.is_some_and(|ceiling| height >= Some(ceiling))
             }
             Self::ValidatorMismatch => chain.misfit.is_some(),
             Self::FormerShare => {
-                chain.unable.is_some() && !chain.state_failed && chain.ceiling != HANDED_OVER
+                chain.unable.is_some() && !chain.state_failed && chain.state().is_active()
             }
             _ => false,
         }
@@ -114,10 +113,27 @@ impl NotReady {
 }
 
 impl ChainStatus {
+    /// The state of the key. A status does not tell a key that was left out from one that was
+    /// handed over.
+    pub fn state(&self) -> KeyState {
+        // Earlier releases report an inactive key only as a ceiling of 1.
+        let is_active = match &self.key_state {
+            Some(code) => code == KeyState::Active.code(),
+            None => self.ceiling != Some(1),
+        };
+        if is_active {
+            let ceiling = self.ceiling.and_then(|ceiling| Height::new(ceiling).ok());
+            return ceiling.map_or(KeyState::Active, KeyState::ActiveUpTo);
+        }
+
+        let is_staged =
+            self.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX);
+        if is_staged { KeyState::Staged } else { KeyState::HandedOver }
+    }
+
     /// Its old signer still signs, so its validators are not dialled.
     pub fn awaits_begin(&self) -> bool {
-        self.ceiling == HANDED_OVER
-            && self.watermark.is_some_and(|mark| mark.height == 1 && mark.round == i32::MAX)
+        self.state() == KeyState::Staged
     }
 }
 

@@ -27,6 +27,7 @@ fn a_ceiling_is_set_shown_changed_and_cleared() {
     assert_eq!(shown(&ceremony)["ceiling"], 20_000);
     let text = ceremony.state(1, &["show"]).done();
     assert!(text.contains("ceiling 20000, nothing above this height is signed"), "{text}");
+    assert!(text.contains("active up to height 20000"), "{text}");
     assert!(ceremony.check(1).done().contains("watermark 12345/2/3, ceiling 20000\n"));
     let done = ceremony.state(1, &["ceiling", "--chain-id", CHAIN, "--height", "12000"]).done();
     assert!(done.contains("ceiling before: 20000\nceiling now: 12000\n"), "{done}");

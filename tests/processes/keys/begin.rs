@@ -62,6 +62,7 @@ impl Move {
     fn assert_waits(&mut self) {
         assert!(self.asker.ask_public_key(SOON).is_none(), "a cosigner has dialled the validator");
         assert!(self.cluster.ids().into_iter().all(|id| waits(self.cluster.home(id))));
+        assert_eq!(self.cluster.status(1)["chains"][0]["key_state"], "staged");
     }
 
     #[track_caller]
@@ -462,6 +463,8 @@ fn a_ceiling_from_before_a_handover_is_shown_and_can_be_removed() {
     cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
     let output = told(cluster.home(1), &["begin", "--state-height", "40"], "");
     assert!(output.contains("has a ceiling of 10"), "{output}");
+    let (_, status) = run(cluster.home(1), &["status"], "");
+    assert!(status.contains("2-of-3  handed over  watermark "), "{status}");
 
     cluster.ids().into_iter().for_each(|id| cluster.terminate(id));
     for id in cluster.ids() {

@@ -17,6 +17,7 @@ struct Conditions {
     another_signer: BTreeMap<String, Kept>,
     approval: BTreeMap<String, Kept>,
     begin: BTreeMap<String, Kept>,
+    removal: BTreeMap<String, Kept>,
     outside: Vec<Outside>,
 }
 
@@ -44,7 +45,14 @@ fn the_model_and_the_code_have_the_same_conditions() {
     let known: BTreeSet<&str> = guards.iter().map(|guard| guard.name.as_str()).collect();
 
     let mut in_model = BTreeSet::new();
-    let parts = [&list.fence, &list.handover, &list.another_signer, &list.approval, &list.begin];
+    let parts = [
+        &list.fence,
+        &list.handover,
+        &list.another_signer,
+        &list.approval,
+        &list.begin,
+        &list.removal,
+    ];
     for (condition, kept) in parts.into_iter().flatten() {
         match kept {
             Kept::By(guards) => {

@@ -7,14 +7,14 @@
 mod cases;
 mod steps;
 
+use crate::key::{self, Height, Key, apply, reports, served};
+use cosigner_core::types::Threshold;
+use cosigner_core::watermark::Event;
+
 type Member = usize;
-type Height = u8;
 
 /// Heights are 1 and up to this.
 const HIGHEST: Height = 2;
-const NO_CEILING: Height = Height::MAX;
-/// The ceiling of a chain that was handed over: nothing is signed at all.
-const HANDED_OVER: Height = 0;
 
 /// What can be taken out of the protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -70,23 +70,11 @@ pub struct AnotherSigner {
     pub without: Option<Condition>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Disk {
-    signed: Height,
-    /// It knows what it has signed there, and gives it again.
-    is_known: bool,
-    ceiling: Height,
-}
-
-impl Disk {
-    const NEW: Self = Self { signed: 0, is_known: true, ceiling: NO_CEILING };
-
-    const fn is_handed_over(&self) -> bool {
-        self.ceiling == HANDED_OVER
-    }
-}
-
 impl List {
+    fn threshold(&self) -> Threshold {
+        key::threshold(self.threshold, self.members.len())
+    }
+
     /// How many may lie without a double sign.
     const fn may_lie(&self) -> usize {
         2 * self.threshold - self.members.len() - 1
@@ -108,50 +96,34 @@ impl AnotherSigner {
         if is_all { list.members.len() } else { list.may_stop() + 1 }
     }
 
-    /// How many have to tell a limit.
-    fn tellers(&self, list: List) -> usize {
-        match self.without {
-            Some(Condition::OneMoreThanLie) => 1,
-            Some(Condition::NoMoreThanStop) => list.may_lie() + 1,
-            _ => list.may_lie().min(list.may_stop()) + 1,
-        }
-    }
-
     /// What these members tell: a liar says whatever it likes.
-    fn told(&self, state: &steps::State, members: &[Member]) -> Vec<Vec<Disk>> {
+    fn told(&self, state: &steps::State, members: &[Member]) -> Vec<Vec<Key>> {
         let honest = members.iter().filter(|it| Some(**it) != self.liar);
-        let honest: Vec<Disk> = honest.map(|it| state.disks[*it]).collect();
+        let honest: Vec<Key> = honest.map(|it| state.disks[*it]).collect();
         if honest.len() == members.len() {
             return vec![honest];
         }
-        let lies = [HANDED_OVER, NO_CEILING].map(|ceiling| Disk { ceiling, ..Disk::NEW });
+        let lies = [Key::NEW.after(Event::HandOver).unwrap(), Key::NEW];
         lies.map(|lie| honest.iter().copied().chain([lie]).collect()).to_vec()
     }
 
-    /// The own record and those that others tell, in one. `limits` is whether what limits a signature is taken over, too.
-    fn merge(&self, own: Disk, told: &[Disk], list: List, limits: bool) -> Disk {
-        let all = || told.iter().chain([&own]);
-        let signed = all().map(|disk| disk.signed).max().unwrap_or(0);
-        let is_known = all().all(|disk| disk.signed < signed || disk.is_known);
-        let own = Disk { signed, is_known, ..own };
-        if !limits {
-            return own;
-        }
-        let tellers = self.tellers(list);
-        let (marked, unmarked): (Vec<Disk>, Vec<Disk>) =
-            told.iter().copied().partition(Disk::is_handed_over);
-        let is_marked = own.is_handed_over() || marked.len() >= tellers;
-        // As many as sign were never marked, or were told since what the other signer has signed.
-        let is_back = unmarked.len() >= list.threshold;
-        let highest = |all: &[Disk]| all.iter().map(|disk| disk.signed).max();
-        let is_outdone = !self.keeps(Condition::MarkStays) && highest(&unmarked) > highest(&marked);
-        if is_marked && !is_back && !is_outdone {
-            return Disk { ceiling: HANDED_OVER, ..own };
-        }
-        let mut ceilings: Vec<Height> = unmarked.iter().map(|disk| disk.ceiling).collect();
-        ceilings.sort_unstable();
-        let lowest = ceilings.get(tellers - 1).copied().unwrap_or(NO_CEILING);
-        let present = if own.is_handed_over() { NO_CEILING } else { own.ceiling };
-        Disk { ceiling: present.min(lowest), ..own }
+    /// The reports as the product gets them. A condition is taken out by distorting them, so that
+    /// the product's function behaves as if it lacked that condition.
+    fn distorted(&self, told: &[Key], list: List, keeps_limits: bool) -> Vec<Key> {
+        let highest = |is_active: bool| {
+            told.iter().filter(|key| key.is_active() == is_active).map(|key| key.mark).max()
+        };
+        let drops_limits = match self.without {
+            Some(Condition::OneMoreThanLie) => return told.repeat(list.may_lie() + 1),
+            Some(Condition::NoMoreThanStop) => told.len() <= list.may_lie(),
+            Some(Condition::MarkStays) => highest(true) > highest(false),
+            _ => !keeps_limits,
+        };
+        told.iter().map(|key| if drops_limits { key.without_limits() } else { *key }).collect()
+    }
+
+    fn recovered(&self, own: Option<Key>, told: &[Key], list: List, keeps_limits: bool) -> Key {
+        let told = served(&self.distorted(told, list, keeps_limits));
+        apply(own, Event::Learn(reports(&told, list.threshold()))).unwrap()
     }
 }

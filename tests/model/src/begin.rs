@@ -9,7 +9,7 @@ mod cases;
 mod state;
 mod steps;
 
-type Height = u8;
+use crate::key::Height;
 
 /// The mark of a member that waits, and the first signature of the old signer.
 const FIRST: Height = 1;

@@ -9,10 +9,12 @@ mod fence;
 mod forget;
 mod guards;
 mod handover;
+mod key;
 mod list;
 mod mutation;
 mod properties;
 mod protocol;
+mod removal;
 mod search;
 mod small;
 mod state;
@@ -28,6 +30,7 @@ use begin::Begin;
 use clusters::{Cluster, Part, clusters};
 use guards::{Expected, Guard, guards};
 use properties::NOT_STUCK;
+use removal::Removal;
 use search::{Limits, Searched, Seen, search};
 use small::{Cases as _, Options};
 
@@ -43,6 +46,7 @@ Usage: scripts/model COMMAND [OPTIONS]
   signer        another signer goes on with the key; then without one condition after the other
   approval      a change of members is approved on each; then without one condition after the other
   begin         a key waits until its old signer has stopped; then without one condition after the other
+  removal       a chain is taken out while machines reboot and are restored; then without each condition
 
   --only TEXT   those with TEXT in their name, such as '3-of-4', 'NoTag'
   --seconds N   for each cluster: 60 if absent, for `deep` 120, for `handover` and `signer` 240
@@ -57,7 +61,8 @@ No cluster may reach a state in which
     signed though all were asked for the same.
 In `handover` each member that stays has to find enough signers, too; in `signer` nothing may be signed that the
 other one may sign; in `approval` no member may deal for what its operator does not want; in `begin` no height may
-be signed by both the old signer and the cluster, and enough approvals have to let the cluster sign.
+be signed by both the old signer and the cluster, and enough approvals have to let the cluster sign; in `removal`
+nothing may be signed beside the other signer, and reboots alone may not stop the chain.
 Exits with 1 if that is not so, if a search could not finish, but for `deep`, or if a missing condition was not missed.
 conditions.toml says what keeps each condition in the code.
 
@@ -120,6 +125,7 @@ fn main() -> ExitCode {
                 AnotherSigner::check(options);
                 approval::check(options);
                 Begin::check(options);
+                Removal::check(options);
             }))
         }
         "deep" => check(&arguments, Part::Deep),
@@ -128,6 +134,7 @@ fn main() -> ExitCode {
         "signer" => small(&arguments, AnotherSigner::run),
         "approval" => small(&arguments, approval::run),
         "begin" => small(&arguments, Begin::run),
+        "removal" => small(&arguments, Removal::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -142,8 +149,9 @@ fn main() -> ExitCode {
         list::is_complete("another-signer", AnotherSigner::conditions()),
         list::is_complete("approval", approval::conditions()),
         list::is_complete("begin", Begin::conditions()),
+        list::is_complete("removal", Removal::conditions()),
     ];
-    let held = is_right && count > 0 && are_listed == [true; 5];
+    let held = is_right && count > 0 && are_listed == [true; 6];
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

@@ -15,6 +15,8 @@ use crate::search::{Limits, Searched};
 pub enum Expected {
     Holds,
     Missed,
+    /// The product is known to break this property.
+    KnownFault(&'static str),
 }
 
 #[derive(Clone, Copy)]
@@ -37,6 +39,12 @@ pub trait Cases:
 
     fn cases() -> Vec<Case<Self>>;
 
+    /// Cases in which the product breaks a property. Each must still be found, until it is fixed
+    /// and moves to [`Self::cases`].
+    fn known_faults() -> Vec<(&'static str, Case<Self>)> {
+        Vec::new()
+    }
+
     /// Each condition, with a case that holds only with it.
     fn missed() -> Vec<(Self::Condition, Case<Self>)>;
 
@@ -50,6 +58,9 @@ pub trait Cases:
     fn check(options: &Options) {
         for Case { name, protocol } in Self::cases() {
             options.run("-", name, Expected::Holds, |_| protocol);
+        }
+        for (property, Case { name, protocol }) in Self::known_faults() {
+            options.run("(KNOWN FAULT)", name, Expected::KnownFault(property), |_| protocol);
         }
     }
 
@@ -121,6 +132,8 @@ impl<'o> Options<'o> {
             (None, _) if !is_finished => ("NOT EXHAUSTED", false),
             (None, Expected::Holds) => ("holds, exhausted", true),
             (None, Expected::Missed) => ("NOT MISSED", false),
+            (None, Expected::KnownFault(_)) => ("NOT FOUND", false),
+            (Some((property, _)), Expected::KnownFault(known)) => (*property, *property == known),
             (Some((property, _)), expected) => (*property, expected == Expected::Missed),
         };
         let (states, seconds) = (checker.unique_state_count(), began.elapsed().as_secs_f64());

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::hash::{Hash, Hasher};
 
+use cosigner_core::watermark::{Event, FileCondition};
 use stateright::{Model, Property};
 
-use super::{
-    AnotherSigner, Condition, Disk, HANDED_OVER, HIGHEST, Height, List, Member, NO_CEILING, Way,
-};
+use super::{AnotherSigner, Condition, HIGHEST, List, Member, Way};
+use crate::key::{self, Height, Key, apply, subsets};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Loss {
@@ -21,7 +21,7 @@ pub enum Loss {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct State {
-    pub disks: Vec<Disk>,
+    pub disks: Vec<Key>,
     /// The same may happen to all members.
     are_alike: bool,
     /// Who has given a share at each height, as a bit each.
@@ -48,13 +48,13 @@ pub enum Step {
     Next,
     Ask(Member, Loss),
     Trust(Member),
-    Recover(Vec<Member>, Disk),
+    Recover(Vec<Member>, Key),
 }
 
 /// Two states are one if they differ in the names of members alone that are alike.
 impl Hash for State {
     fn hash<H: Hasher>(&self, hasher: &mut H) {
-        let of = |(member, disk): (Member, &Disk)| {
+        let of = |(member, disk): (Member, &Key)| {
             let given = self.given.map(|givers| givers & 1 << member != 0);
             let loss = self.asking.filter(|(asking, _)| *asking == member).map(|(_, loss)| loss);
             (*disk, given, loss, self.exported & 1 << member != 0)
@@ -74,11 +74,11 @@ impl Model for AnotherSigner {
     fn init_states(&self) -> Vec<State> {
         let members = self.lists.iter().flat_map(|list| list.members).max().map_or(0, |it| it + 1);
         let ceiling = match self.way {
-            Way::Ceiling(ceiling) => ceiling,
-            Way::Exports => NO_CEILING,
+            Way::Ceiling(ceiling) => Some(key::height(ceiling)),
+            Way::Exports => None,
         };
         vec![State {
-            disks: vec![Disk { ceiling, ..Disk::NEW }; members],
+            disks: vec![Key::NEW.after(Event::SetCeiling(ceiling)).unwrap(); members],
             are_alike: self.lists.len() == 1 && self.liar.is_none(),
             given: Default::default(),
             asking: None,
@@ -96,10 +96,9 @@ impl Model for AnotherSigner {
         let is_asking = |member: Member| state.asking.is_some_and(|(it, _)| it == member);
         let honest = || members.iter().copied().filter(|member| Some(*member) != self.liar);
         for member in honest().filter(|member| !is_asking(*member) && is_up(*member)) {
-            let Disk { signed, ceiling, .. } = state.disks[member];
-            let heights = (signed + 1..=HIGHEST).filter(|height| *height <= ceiling);
+            let heights = state.disks[member].mark + 1..=HIGHEST;
             steps.extend(heights.map(|height| Step::Give(member, height)));
-            if state.is_back && state.disks[member].is_handed_over() {
+            if state.is_back && !state.disks[member].is_active() {
                 steps.push(Step::Raise(member));
             }
         }
@@ -133,41 +132,39 @@ impl Model for AnotherSigner {
         let mut state = last.clone();
         match step {
             Step::Give(member, height) => {
-                state.disks[member] =
-                    Disk { signed: height, is_known: true, ..state.disks[member] };
+                state.disks[member] = state.disks[member].after_vote(height)?;
                 state.given[usize::from(height)] |= 1 << member;
             }
             Step::Export(member) => {
                 state.exported |= 1 << member;
-                state.highest = state.highest.max(state.disks[member].signed);
+                state.highest = state.highest.max(state.disks[member].mark);
                 if self.keeps(Condition::ExportMarks) {
-                    state.disks[member].ceiling = HANDED_OVER;
+                    state.disks[member] = state.disks[member].after(Event::HandOver)?;
                 }
             }
             Step::PutBack => state.is_back = true,
             Step::Raise(member) => {
-                let disk = &mut state.disks[member];
-                disk.ceiling = NO_CEILING;
-                if self.keeps(Condition::RaisedAbove) {
-                    (disk.signed, disk.is_known) = (HIGHEST, false);
-                }
+                let own = state.disks[member];
+                let to = if self.keeps(Condition::RaisedAbove) { HIGHEST } else { own.mark.max(1) };
+                let event = Event::Raise(key::height(to), FileCondition::Current);
+                state.disks[member] = own.after(event)?;
             }
             Step::Next => {
                 let former = self.lists[state.list];
                 state.list += 1;
                 let members = self.lists[state.list].members;
                 let joined = members.iter().filter(|member| !former.members.contains(member));
-                joined.for_each(|it| state.disks[*it] = self.learn(last, Disk::NEW, *it, former));
+                joined.for_each(|it| state.disks[*it] = self.learn(last, None, *it, former));
                 // All settle the change.
                 let before = state.clone();
                 for member in members {
                     let own = before.disks[*member];
                     state.disks[*member] =
-                        self.learn(&before, own, *member, self.lists[state.list]);
+                        self.learn(&before, Some(own), *member, self.lists[state.list]);
                 }
                 // Shares of different lists never combine; who has agreed to something gives it again.
                 for height in 1..=HIGHEST {
-                    let gives = |member: &&Member| state.disks[**member].gives_again(height);
+                    let gives = |member: &&Member| gives_again(state.disks[**member], height);
                     let givers = members.iter().filter(gives);
                     state.given[usize::from(height)] = givers.fold(0, |all, it| all | 1 << it);
                 }
@@ -176,7 +173,7 @@ impl Model for AnotherSigner {
                 state.recoveries += 1;
                 state.asking = Some((member, loss));
                 if loss != Loss::Nothing {
-                    state.disks[member] = Disk::NEW;
+                    state.disks[member] = Key::NEW;
                 }
             }
             Step::Trust(_) => state.asking = None,
@@ -187,7 +184,7 @@ impl Model for AnotherSigner {
                 let answered = others.iter().fold(0, |all, member| all | 1 << member);
                 for height in 1..=HIGHEST {
                     let given = &mut state.given[usize::from(height)];
-                    if disk.gives_again(height) {
+                    if gives_again(disk, height) {
                         *given |= 1 << member;
                     } else if *given & answered == 0 {
                         *given &= !(1 << member);
@@ -216,7 +213,7 @@ impl Model for AnotherSigner {
                 let Way::Ceiling(ceiling) = model.way else { return true };
                 let List { members, threshold } = model.lists[state.list];
                 let signs = |member: &&Member| {
-                    Some(**member) != model.liar && state.disks[**member].ceiling >= ceiling
+                    Some(**member) != model.liar && state.disks[**member].permits(ceiling)
                 };
                 members.iter().filter(signs).count() >= threshold
             }),
@@ -226,10 +223,14 @@ impl Model for AnotherSigner {
 
 impl AnotherSigner {
     /// What a member knows that has heard all of these holders. Nobody lies while they change.
-    fn learn(&self, state: &State, own: Disk, member: Member, list: List) -> Disk {
+    fn learn(&self, state: &State, own: Option<Key>, member: Member, list: List) -> Key {
         let others = list.members.iter().filter(|other| **other != member);
-        let told: Vec<Disk> = others.map(|other| state.disks[*other]).collect();
-        self.merge(own, &told, list, self.keeps(Condition::JoinsBelow))
+        let told: Vec<Key> = others.map(|other| state.disks[*other]).collect();
+        let told = self.distorted(&told, list, self.keeps(Condition::JoinsBelow));
+        let records: Vec<_> = told.into_iter().map(Key::record).collect();
+        let (threshold, has_share) = (list.threshold(), own.is_some());
+        apply(own, Event::JoinHolders { records: &records, threshold, lowest: 0, has_share })
+            .unwrap()
     }
 
     /// How the member that asks may be proven.
@@ -247,41 +248,18 @@ impl AnotherSigner {
             Loss::Nothing | Loss::Older => self.keeps(Condition::RecoversBelow),
             Loss::All => self.keeps(Condition::BeginsBelow),
         };
-        for some in subsets(&others).into_iter().filter(|some| some.len() == needed) {
+        let own = (loss != Loss::All).then_some(state.disks[member]);
+        for some in subsets(&others).filter(|some| some.len() == needed) {
             for told in self.told(state, &some) {
-                let disk = self.merge(state.disks[member], &told, list, limits);
+                let disk = self.recovered(own, &told, list, limits);
                 steps.push(Step::Recover(some.clone(), disk));
             }
         }
     }
 }
 
-impl Disk {
-    const fn gives_again(&self, height: Height) -> bool {
-        self.is_known && self.signed == height && height <= self.ceiling
-    }
-}
-
-fn subsets(members: &[Member]) -> Vec<Vec<Member>> {
-    members.iter().fold(vec![Vec::new()], |all, member| {
-        let with = all.iter().map(|some| some.iter().copied().chain([*member]).collect());
-        let with: Vec<Vec<Member>> = with.collect();
-        all.into_iter().chain(with).collect()
-    })
-}
-
-impl fmt::Display for Disk {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.signed {
-            0 => write!(f, "nothing signed")?,
-            signed => write!(f, "signed at height {signed}")?,
-        }
-        match self.ceiling {
-            HANDED_OVER => write!(f, ", handed over"),
-            NO_CEILING => write!(f, ", no ceiling"),
-            ceiling => write!(f, ", ceiling {ceiling}"),
-        }
-    }
+fn gives_again(key: Key, height: Height) -> bool {
+    key.mark == height && key.after_vote(height).is_some()
 }
 
 impl fmt::Display for Step {

@@ -2,10 +2,13 @@
 
 use std::fmt;
 
+use cosigner_core::types::Threshold;
+use cosigner_core::watermark::Event;
 use stateright::{Model, Property};
 
-use super::state::{Member, Record, State, followed, merge};
-use super::{Begin, CONTESTED, Condition, FIRST, Fault, Height};
+use super::state::{Member, State};
+use super::{Begin, CONTESTED, Condition, FIRST, Fault};
+use crate::key::{Height, Key, apply, reports, served, subsets, threshold};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Step {
@@ -15,10 +18,10 @@ pub enum Step {
     Withdraw(usize),
     /// `state import` or `state raise`, which ask nobody.
     Import(usize),
-    Begin(usize, Height),
+    Begin(usize, Key),
     /// The first of two writes, without [`Condition::OneWrite`].
     StopWaiting(usize),
-    Follow(usize, Record),
+    Follow(usize, Key),
     Give(usize, Height),
     /// The boot record proves the disk, unless the member waits.
     Kill(usize),
@@ -26,8 +29,8 @@ pub enum Step {
     BackUp(usize),
     PutBack(usize),
     Lose(usize),
-    Recover(usize, Record),
-    Join(usize, Record),
+    Recover(usize, Key),
+    Join(usize, Key),
 }
 
 impl Model for Begin {
@@ -36,7 +39,7 @@ impl Model for Begin {
 
     fn init_states(&self) -> Vec<State> {
         let careless = self.threshold - 1 - self.liars();
-        let member = |at| Member::new(at < careless, Record::WAITING);
+        let member = |at| Member::new(at < careless, Key::staged());
         vec![State {
             members: (0..self.members - self.liars()).map(member).collect(),
             threshold: self.threshold,
@@ -64,7 +67,10 @@ impl Model for Begin {
                 self.beginnings(state, at, steps);
                 self.followings(state, at, steps);
             } else {
-                steps.extend(member.approved.map(|height| Step::Begin(at, height)));
+                // It was activated otherwise, and still rises to the state that was approved.
+                let approved = served(Vec::from_iter(member.approved.map(Key::above)).as_slice());
+                let event = Event::Learn(reports(&approved, self.threshold_in(state)));
+                steps.extend(apply(member.record, event).map(|key| Step::Begin(at, key)));
             }
             if state.restarts < self.restarts {
                 steps.extend([Step::Kill(at), Step::Reboot(at)]);
@@ -101,6 +107,10 @@ impl Begin {
         state.members.len() + self.liars()
     }
 
+    fn threshold_in(&self, state: &State) -> Threshold {
+        threshold(state.threshold, self.size(state))
+    }
+
     fn approvals(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
         let member = state.members[at];
         if member.approved.is_some() {
@@ -115,46 +125,57 @@ impl Begin {
     }
 
     fn beginnings(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
+        let begin = |height: Height, active: &[Key]| {
+            let last = Key::above(height).record();
+            let event = Event::Begin { last: last.mark()?, active: &served(active) };
+            apply(state.members[at].record, event).map(|key| Step::Begin(at, key))
+        };
         if !self.keeps(Condition::OwnOperator) {
-            let approved = state.others(at).filter_map(|it| it.approved);
-            steps.extend(approved.map(|height| Step::Begin(at, height)));
+            steps.extend(state.others(at).filter_map(|other| begin(other.approved?, &[])));
         }
+
         let Some(height) = state.members[at].approved else { return };
-        let agrees = |it: &&Member| it.approved == Some(height) || it.signs();
-        let takes_mark = |it: &Member| it.signs() && self.keeps(Condition::MarksOfSigners);
-        let mark = |it: &Member| if takes_mark(it) { it.mark() } else { height };
-        let marks: Vec<Height> = state.others(at).filter(agrees).map(mark).collect();
+        let agrees = |other: &&Member| other.approved == Some(height) || other.signs();
+        let agreeing: Vec<&Member> = state.others(at).filter(agrees).collect();
         let needed = if self.keeps(Condition::EnoughMembers) { state.threshold } else { 1 };
         // The liar has approved the same, if anybody asks.
-        for set in sets(marks.len()).filter(|set| 1 + size(*set) + self.liars() >= needed) {
-            let height = among(set).map(|at| marks[at]).fold(height, Height::max);
-            let step = match self.keeps(Condition::OneWrite) {
-                true => Step::Begin(at, height),
-                false => Step::StopWaiting(at),
-            };
-            push_new(steps, step);
+        for heard in subsets(&agreeing).filter(|heard| 1 + heard.len() + self.liars() >= needed) {
+            let takes_mark =
+                |other: &&Member| other.signs() && self.keeps(Condition::MarksOfSigners);
+            let active: Vec<Key> =
+                heard.into_iter().filter(takes_mark).filter_map(|other| other.record).collect();
+            if !self.keeps(Condition::OneWrite) {
+                push_new(steps, Step::StopWaiting(at));
+            } else if let Some(step) = begin(height, &active) {
+                push_new(steps, step);
+            }
         }
     }
 
     fn followings(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
         let Member { record, approved: None, .. } = state.members[at] else { return };
-        let (t, n) = (state.threshold, self.size(state));
-        let needed = if self.keeps(Condition::FollowsEnough) { followed(t, n) } else { 1 };
-        for told in self.told(state.others(at).filter(|it| it.signs()), needed) {
-            if told.iter().all(|it| !it.is_left_out) {
-                let record = Record { is_left_out: false, ..merge(record, &told, t, n) };
-                push_new(steps, Step::Follow(at, record));
+        // Without the condition, each report counts as many as sign.
+        let weight = if self.keeps(Condition::FollowsEnough) { 1 } else { state.threshold };
+        for told in self.told(state.others(at).filter(|other| other.signs()), 1) {
+            let told = served(&told.repeat(weight));
+            if let Some(key) =
+                apply(record, Event::Follow(reports(&told, self.threshold_in(state))))
+            {
+                push_new(steps, Step::Follow(at, key));
             }
         }
     }
 
     fn recoveries(&self, state: &State, at: usize, steps: &mut Vec<Step>) {
-        let (t, n) = (state.threshold, self.size(state));
-        let new = Record { is_left_out: false, ..Record::WAITING };
-        let own = state.members[at].record.or((!self.keeps(Condition::LostWaits)).then_some(new));
-        for told in self.told(state.others(at), n - n / 2) {
-            push_new(steps, Step::Recover(at, merge(own, &told, t, n)));
+        let made_anew = (!self.keeps(Condition::LostWaits)).then_some(Key::above(FIRST));
+        let own = state.members[at].record.or(made_anew);
+        for told in self.told(state.others(at), Threshold::in_every_set(self.size(state))) {
+            push_new(steps, Step::Recover(at, self.recovered(state, own, &told)));
         }
+    }
+
+    fn recovered(&self, state: &State, own: Option<Key>, told: &[Key]) -> Key {
+        apply(own, Event::Learn(reports(&served(told), self.threshold_in(state)))).unwrap()
     }
 
     fn faults(&self, state: &State, steps: &mut Vec<Step>) {
@@ -177,23 +198,26 @@ impl Begin {
             return;
         }
         for told in self.told(state.others(at), state.others(at).count() + self.liars()) {
-            let mut record = merge(None, &told, state.threshold, self.size(state));
-            record.is_left_out &= self.keeps(Condition::JoinsWaiting);
-            push_new(steps, Step::Join(at, record));
+            let records: Vec<_> = told.into_iter().map(Key::record).collect();
+            let threshold = self.threshold_in(state);
+            let event =
+                Event::JoinHolders { records: &records, threshold, lowest: 0, has_share: false };
+            let key = apply(None, event).unwrap();
+            let key = if self.keeps(Condition::JoinsWaiting) { key } else { key.without_limits() };
+            push_new(steps, Step::Join(at, key));
         }
     }
 
     /// The answers of every set of at least so many, among these members and the liar.
-    fn told<'s>(&self, from: impl Iterator<Item = &'s Member>, least: usize) -> Vec<Vec<Record>> {
-        let records: Vec<Record> = from.filter_map(|it| it.record).collect();
-        let lies = [FIRST, self.highest].into_iter().filter(|_| self.has_liar).flat_map(|mark| {
-            [false, true].map(|is_left_out| Record { mark, has_content: false, is_left_out })
-        });
+    fn told<'s>(&self, from: impl Iterator<Item = &'s Member>, least: usize) -> Vec<Vec<Key>> {
+        let records: Vec<Key> = from.filter_map(|member| member.record).collect();
+        let lies = [FIRST, self.highest].into_iter().filter(|_| self.has_liar).map(Key::above);
+        let lies: Vec<Key> =
+            lies.flat_map(|key| [key, key.after(Event::LeaveOut).unwrap()]).collect();
         let mut all = Vec::new();
-        for set in sets(records.len()).filter(|set| size(*set) + self.liars() >= least) {
-            let some = || among(set).map(|at| records[at]);
-            all.extend((size(set) >= least).then(|| some().collect()));
-            all.extend(lies.clone().map(|lie| some().chain([lie]).collect()));
+        for honest in subsets(&records).filter(|honest| honest.len() + self.liars() >= least) {
+            all.extend(lies.iter().map(|lie| [&honest[..], &[*lie]].concat()));
+            all.extend((honest.len() >= least).then_some(honest));
         }
         all
     }
@@ -204,24 +228,27 @@ impl Begin {
         let silent = Self { has_liar: false, ..*self };
         let mut proven = state.clone();
         for at in (0..state.members.len()).filter(|at| !state.members[*at].is_proven) {
-            let told: Vec<Record> = proven.others(at).filter_map(|it| it.record).collect();
-            let record = merge(state.members[at].record, &told, state.threshold, self.size(state));
+            let told: Vec<Key> = proven.others(at).filter_map(|it| it.record).collect();
+            let record = self.recovered(state, state.members[at].record, &told);
             proven.take(Step::Recover(at, record));
         }
         let height = proven.members.iter().map(Member::mark).fold(state.last, Height::max);
         let mut steps = Vec::new();
-        sets(state.members.len()).filter(|set| size(*set) == state.threshold).all(|set| {
+        let members: Vec<usize> = (0..state.members.len()).collect();
+        subsets(&members).filter(|set| set.len() == state.threshold).all(|set| {
             let mut state = proven.clone();
-            for at in among(set).filter(|at| !proven.members[*at].signs()) {
+            for &at in set.iter().filter(|at| !proven.members[**at].signs()) {
                 state.take(Step::Approve(at, height));
             }
-            for at in among(set) {
-                silent.beginnings(&state, at, &mut steps);
-                if steps.drain(..).next().is_some() {
-                    state.take(Step::Begin(at, height));
+            for &at in &set {
+                if state.members[at].is_left_out() {
+                    silent.beginnings(&state, at, &mut steps);
+                }
+                if let Some(step) = steps.drain(..).next() {
+                    state.take(step);
                 }
             }
-            among(set).all(|at| state.members[at].signs())
+            set.iter().all(|at| !state.members[*at].is_left_out())
         })
     }
 }
@@ -233,27 +260,27 @@ impl State {
 
     fn take(&mut self, step: Step) {
         let members = &mut self.members;
-        let signing = |record| Record { is_left_out: false, ..record };
         match step {
             Step::OldSigns => self.last = CONTESTED,
             Step::OldStops => self.has_stopped = true,
             Step::Approve(at, height) => members[at].approved = Some(height),
             Step::Withdraw(at) => members[at].approved = None,
-            Step::Begin(at, height) => {
-                members[at].record = members[at].record.map(|it| signing(it.raised(height)));
-                members[at].approved = None;
-            }
+            Step::Begin(at, key) => (members[at].record, members[at].approved) = (Some(key), None),
             Step::StopWaiting(at) | Step::Import(at) => {
-                members[at].record = members[at].record.map(signing);
+                let own = members[at].record;
+                let imported = own.and_then(|key| key.after(Event::Import(key.record().mark())));
+                members[at].record = imported.or(own);
             }
             Step::Follow(at, record) | Step::Recover(at, record) => {
                 let member = &mut members[at];
                 (member.record, member.is_proven) = (Some(record), true);
-                member.approved = member.approved.filter(|_| record.is_left_out);
+                member.approved = member.approved.filter(|_| !record.is_active());
             }
             Step::Give(at, mark) => {
-                members[at].record = Some(Record { mark, has_content: true, is_left_out: false });
-                members[at].has_given |= mark == CONTESTED;
+                if let Some(key) = members[at].record.and_then(|key| key.after_vote(mark)) {
+                    members[at].record = Some(key);
+                    members[at].has_given |= mark == CONTESTED;
+                }
             }
             Step::Kill(at) | Step::Reboot(at) => {
                 let member = &mut members[at];
@@ -292,19 +319,6 @@ fn push_new(steps: &mut Vec<Step>, step: Step) {
     }
 }
 
-/// Every set of so many members, as a bit each.
-fn sets(members: usize) -> impl Iterator<Item = u8> {
-    0..1 << members
-}
-
-const fn size(set: u8) -> usize {
-    set.count_ones() as usize
-}
-
-fn among(set: u8) -> impl Iterator<Item = usize> {
-    (0..8).filter(move |at| set & 1 << at != 0)
-}
-
 impl fmt::Display for Step {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match *self {
@@ -315,7 +329,7 @@ impl fmt::Display for Step {
             }
             Self::Withdraw(at) => write!(f, "the operator of member {at} withdraws"),
             Self::Import(at) => write!(f, "the operator of member {at} imports a stale state"),
-            Self::Begin(at, height) => write!(f, "member {at} begins above height {height}"),
+            Self::Begin(at, key) => write!(f, "member {at} begins: {key}"),
             Self::StopWaiting(at) => write!(f, "member {at} writes that it waits no more"),
             Self::Follow(at, record) => write!(f, "member {at} follows the others: {record}"),
             Self::Give(at, height) => write!(f, "member {at} gives a share at height {height}"),

@@ -1,0 +1,154 @@
+//! The record of a key, small enough to be part of a searched state.
+//!
+//! This file has no rules. Each change expands a [`Key`] into the product's `Record`, and calls the
+//! product's `transition` or `decide`.
+
+use std::fmt;
+
+use cosigner_core::privval::{Fields, Vote, VoteKind};
+use cosigner_core::types::{self, ChainId, Round, Threshold, Timestamp, UnixMillis};
+use cosigner_core::watermark::{
+    Decision, Elsewhere, Event, JumpLimit, KeyState, KeyUse, Mark, Record, Reports, Told, decide,
+    transition,
+};
+
+pub type Height = u8;
+
+const NOW: UnixMillis = UnixMillis(0);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Key {
+    /// The height of the watermark; 0 if the key has never signed.
+    pub mark: Height,
+    /// The watermark is a vote that may be repeated. Otherwise it covers its whole height.
+    pub has_content: bool,
+    ceiling: Option<Height>,
+    flag: Flag,
+}
+
+/// [`Elsewhere`], with the order and the hash that a search needs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Flag {
+    None,
+    LeftOut,
+    HandedOver,
+}
+
+pub fn height(height: Height) -> types::Height {
+    types::Height::new(height.into()).unwrap()
+}
+
+pub fn threshold(t: usize, n: usize) -> Threshold {
+    Threshold::new(t.try_into().unwrap(), n.try_into().unwrap()).unwrap()
+}
+
+/// The model has one content at each height.
+fn vote(at: Height) -> Fields {
+    Fields::Vote(Vote {
+        kind: VoteKind::Precommit,
+        height: height(at),
+        round: Round::new(0).unwrap(),
+        block_id: None,
+        timestamp: Timestamp::new(0, 0).unwrap(),
+    })
+}
+
+/// The reports of peers that serve the chain.
+pub fn served(keys: &[Key]) -> Vec<Told> {
+    keys.iter().map(|key| key.record().into()).collect()
+}
+
+pub const fn reports(told: &[Told], threshold: Threshold) -> Reports<'_> {
+    Reports { told, threshold, lowest: 0 }
+}
+
+/// The key after an event, or `None` if the product refuses it. `own` is `None` if it is lost.
+pub fn apply(own: Option<Key>, event: Event<'_>) -> Option<Key> {
+    let next = transition(own.map(Key::record).as_ref(), event, NOW).ok()?;
+    Some(Key::from_record(next.record()))
+}
+
+impl Key {
+    pub const NEW: Self = Self { mark: 0, has_content: false, ceiling: None, flag: Flag::None };
+
+    pub fn staged() -> Self {
+        Self::from_record(&Record::before_begin(NOW))
+    }
+
+    /// An active key that signs nothing at or below a height.
+    pub const fn above(mark: Height) -> Self {
+        Self { mark, ..Self::NEW }
+    }
+
+    /// What a cosigner would report or adopt if it knew only watermarks.
+    pub const fn without_limits(self) -> Self {
+        Self { ceiling: None, flag: Flag::None, ..self }
+    }
+
+    pub fn after(self, event: Event<'_>) -> Option<Self> {
+        apply(Some(self), event)
+    }
+
+    /// The key after it has given a share at a height, or `None` if the rule denies that.
+    pub fn after_vote(self, at: Height) -> Option<Self> {
+        let chain = ChainId::new("model").unwrap();
+        match decide(&self.record(), &chain, &vote(at), NOW, JumpLimit::default()).ok()? {
+            Decision::Advance(record) => Some(Self::from_record(&record)),
+            Decision::Again => Some(self),
+        }
+    }
+
+    pub fn state(self) -> KeyState {
+        self.record().state()
+    }
+
+    pub fn is_active(self) -> bool {
+        self.state().is_active()
+    }
+
+    pub fn permits(self, at: Height) -> bool {
+        self.state().permits(KeyUse::Vote(height(at)))
+    }
+
+    pub fn record(self) -> Record {
+        let record = match self.mark {
+            0 => Record::never_signed(NOW),
+            mark if self.has_content => Record::at_mark(Mark::signed(vote(mark)), NOW),
+            mark => Record::floor(height(mark), NOW),
+        };
+        let elsewhere = match self.flag {
+            Flag::None => None,
+            Flag::LeftOut => Some(Elsewhere::LeftOut),
+            Flag::HandedOver => Some(Elsewhere::HandedOver),
+        };
+        record.with_ceiling(self.ceiling.map(height)).with_elsewhere(elsewhere)
+    }
+
+    fn from_record(record: &Record) -> Self {
+        let small = |height: types::Height| height.get().try_into().unwrap();
+        Self {
+            mark: record.hrs().map_or(0, |hrs| small(hrs.height)),
+            has_content: record.mark().is_some_and(|mark| mark.fields().is_some()),
+            ceiling: record.set_ceiling().map(small),
+            flag: match record.elsewhere() {
+                None => Flag::None,
+                Some(Elsewhere::LeftOut) => Flag::LeftOut,
+                Some(Elsewhere::HandedOver) => Flag::HandedOver,
+            },
+        }
+    }
+}
+
+impl fmt::Display for Key {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "watermark {}, {:?}", self.mark, self.state())
+    }
+}
+
+/// Every subset of these items.
+pub fn subsets<T: Copy>(items: &[T]) -> impl Iterator<Item = Vec<T>> {
+    (0..1_u32 << items.len()).map(move |bits| {
+        let chosen = items.iter().enumerate().filter(|(index, _)| bits & 1 << index != 0);
+        chosen.map(|(_, item)| *item).collect()
+    })
+}

@@ -1,0 +1,50 @@
+//! Operators take a chain out of `cosigner.toml` and put it back, while machines reboot, are upgraded,
+//! and come back from images. Another signer starts once every cosigner shows `handed over`.
+//!
+//! Two properties must hold. The cluster signs nothing after the other signer has started. And reboots
+//! alone never stop the chain: once all cosigners are back, enough of them can sign.
+//!
+//! A signature and a state recovery are one step each. A rebooted cosigner answers from its disk, so
+//! several reboots at once are a power cut.
+
+mod cases;
+mod steps;
+
+use crate::key::Height;
+
+/// What can be taken out of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// A start without the chain records that it was left out.
+    StartMarks,
+    /// A state recovery adopts that from the peers.
+    RecoveryMarks,
+    /// The other signer starts only when all cosigners have the chain out, not just too many to sign.
+    AllTakenOut,
+    /// The boot record of an earlier release proves nothing.
+    ProofOfThisRelease,
+    /// The operator upgrades a machine that came back with 0.2.0 before restoring another one.
+    UpgradedFirst,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Removal {
+    pub threshold: usize,
+    pub members: usize,
+    /// The highest height that is signed.
+    pub highest: Height,
+    /// How often an operator takes the chain out of a cosigner, or puts it back.
+    pub edits: u8,
+    pub reboots: u8,
+    /// How often a disk is restored. One recovery ends before the next disk is restored.
+    pub restores: u8,
+    /// Whether the images of member 0 can be from before it was upgraded from 0.2.0.
+    pub has_legacy_image: bool,
+    pub without: Option<Condition>,
+}
+
+impl Removal {
+    fn keeps(&self, condition: Condition) -> bool {
+        self.without != Some(condition)
+    }
+}

@@ -1,0 +1,65 @@
+//! The clusters that are searched, and where each condition is missed.
+
+use super::steps::STOPPED_BY_REBOOTS;
+use super::{Condition, Removal};
+use crate::small::{self, Cases};
+
+type Case = small::Case<Removal>;
+
+const THREE: Removal = Removal {
+    threshold: 2,
+    members: 3,
+    highest: 3,
+    edits: 0,
+    reboots: 0,
+    restores: 0,
+    has_legacy_image: false,
+    without: None,
+};
+const FOUR: Removal = Removal { threshold: 3, members: 4, highest: 2, ..THREE };
+const FIVE: Removal = Removal { threshold: 3, members: 5, highest: 2, ..THREE };
+
+const RESTORED: Case =
+    case("2-of-3, taken out, restores", Removal { edits: 5, restores: 3, ..THREE });
+const LEGACY: Case = case(
+    "2-of-3, taken out, an image of 0.2.0",
+    Removal { has_legacy_image: true, ..RESTORED.protocol },
+);
+
+const fn case(name: &'static str, protocol: Removal) -> Case {
+    Case { name, protocol }
+}
+
+impl Cases for Removal {
+    type Condition = Condition;
+
+    fn cases() -> Vec<Case> {
+        vec![
+            case("2-of-3, power cuts", Removal { reboots: 6, ..THREE }),
+            case("3-of-5, power cuts", Removal { reboots: 5, ..FIVE }),
+            RESTORED,
+            LEGACY,
+            case("3-of-4, taken out, restores", Removal { edits: 5, restores: 3, ..FOUR }),
+            case("3-of-5, taken out, restores", Removal { edits: 5, restores: 3, ..FIVE }),
+        ]
+    }
+
+    fn known_faults() -> Vec<(&'static str, Case)> {
+        let protocol = Removal { edits: 1, reboots: 3, ..THREE };
+        vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, one leaves the chain out", protocol))]
+    }
+
+    fn missed() -> Vec<(Condition, Case)> {
+        vec![
+            (Condition::StartMarks, RESTORED),
+            (Condition::RecoveryMarks, RESTORED),
+            (Condition::AllTakenOut, RESTORED),
+            (Condition::ProofOfThisRelease, LEGACY),
+            (Condition::UpgradedFirst, LEGACY),
+        ]
+    }
+
+    fn without(self, condition: Condition) -> Self {
+        Self { without: Some(condition), ..self }
+    }
+}

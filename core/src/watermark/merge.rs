@@ -122,20 +122,14 @@ fn elsewhere(
     if is_told(away.iter().filter(handed_over).count()) {
         return Some(Elsewhere::HandedOver);
     }
-    let height = |record: &Record| record.hrs().map(|hrs| hrs.height);
     // Who has lost its state may have waited with those that do: a mark of another one shows no signature.
     if own.map_or(!away.is_empty(), |own| own.elsewhere().is_some()) {
         return Some(Elsewhere::LeftOut);
     }
-    // Left out by others, while enough have signed on, this one or another that serves it: whoever takes a chain away takes it out
-    // of all, and a disk from before that has not signed since.
-    let left_out_at = away.iter().copied().map(height).max();
+    // Another signer may start only when all cosigners have left the chain out, and then every peer
+    // says so. Watermarks cannot tell when a peer left: an idle one lags, and a recovery raises it.
     let can_sign = usize::from(threshold.n()).saturating_sub(away.len()) >= t;
-    let has_signed =
-        own.into_iter().chain(serving.iter().copied()).any(|it| height(it) > left_out_at.flatten());
-    let is_begun =
-        away.iter().copied().chain(own).any(|it| it.mark().is_some_and(|it| it.fields().is_some()));
-    let go_on = !serving.is_empty() && can_sign && (has_signed || !is_begun);
+    let go_on = !serving.is_empty() && can_sign;
     (is_told(away.len()) && !go_on).then_some(Elsewhere::LeftOut)
 }
 
@@ -362,7 +356,7 @@ mod tests {
             // Left out by one, while the others go on, or by all.
             (2, 3, "6a", &["5a|o", "6a"], "="),
             (2, 3, "5a", &["5a|o", "6a"], "6a"),
-            (2, 3, "5a", &["5a|o", "5a"], "5a|o"),
+            (2, 3, "5a", &["5a|o", "5a"], "="),
             (2, 3, "5a", &["5a|o", "4a|o"], "5a|o"),
             (2, 3, "6a", &["5a|o", "5a|o"], "6a|o"),
             (3, 4, "6a", &["5a|o", "5a|o", "6a"], "6a|o"),

@@ -1132,6 +1132,47 @@ fn a_chain_that_was_away_signs_only_after_it_was_told_what_was_signed_since() {
     signs(&mut asker, 201, 2);
 }
 
+#[test]
+fn power_cuts_do_not_stop_a_chain_that_one_cosigner_leaves_out() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    signs(&mut asker, 10, 1);
+    cluster.terminate(3);
+    without_chains(&cluster, 3);
+    start(&mut cluster, &[3]);
+
+    for height in [11, 12] {
+        for id in [1, 2, 3] {
+            cluster.kill(id);
+            cluster.reboot(id);
+        }
+        start(&mut cluster, &[3, 1, 2]);
+        signs(&mut asker, height, 1);
+    }
+}
+
+#[test]
+fn a_chain_that_all_have_taken_out_stays_out_while_one_disk_after_the_other_is_restored() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    signs(&mut asker, 10, 1);
+    let all = stop_all(&mut cluster);
+    let image = |id: usize| cluster.directory().join(format!("image-{id}"));
+    let images: Vec<PathBuf> = all.iter().copied().map(image).collect();
+    for (id, image) in all.iter().zip(&images) {
+        disk::copy(cluster.home(*id), image);
+        without_chains(&cluster, *id);
+    }
+    start(&mut cluster, &all);
+
+    for (id, image) in all.iter().zip(&images) {
+        cluster.kill(*id);
+        cluster.reboot(*id);
+        disk::copy(image, cluster.home(*id));
+        start(&mut cluster, &[*id]);
+        assert_eq!(cluster.status(*id)["chains"][0]["key_state"], "handed_over");
+    }
+    refuses(&cluster, &mut asker, 11, 1);
+}
+
 /// A second home with a copy of the key of a node alone.
 fn second_home(cluster: &Cluster) -> PathBuf {
     let (home, copy) = (cluster.directory().join("alone"), cluster.directory().join("copy.json"));

@@ -14,6 +14,7 @@ const THREE: Removal = Removal {
     reboots: 0,
     restores: 0,
     has_legacy_image: false,
+    has_stale_export: false,
     without: None,
 };
 const FOUR: Removal = Removal { threshold: 3, members: 4, highest: 2, ..THREE };
@@ -35,8 +36,13 @@ impl Cases for Removal {
 
     fn cases() -> Vec<Case> {
         vec![
-            case("2-of-3, power cuts", Removal { reboots: 6, ..THREE }),
-            case("3-of-5, power cuts", Removal { reboots: 5, ..FIVE }),
+            case("2-of-3, taken out, power cuts", Removal { edits: 5, reboots: 6, ..THREE }),
+            case("3-of-4, taken out, power cuts", Removal { edits: 5, reboots: 5, ..FOUR }),
+            case("3-of-5, taken out, power cuts", Removal { edits: 5, reboots: 6, ..FIVE }),
+            case(
+                "2-of-3, taken out, power cuts, restores",
+                Removal { reboots: 3, ..RESTORED.protocol },
+            ),
             RESTORED,
             LEGACY,
             case("3-of-4, taken out, restores", Removal { edits: 5, restores: 3, ..FOUR }),
@@ -45,8 +51,8 @@ impl Cases for Removal {
     }
 
     fn known_faults() -> Vec<(&'static str, Case)> {
-        let protocol = Removal { edits: 1, reboots: 3, ..THREE };
-        vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, one leaves the chain out", protocol))]
+        let protocol = Removal { has_stale_export: true, reboots: 3, ..THREE };
+        vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, one is still handed over", protocol))]
     }
 
     fn missed() -> Vec<(Condition, Case)> {

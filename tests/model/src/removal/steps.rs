@@ -82,8 +82,9 @@ impl Model for Removal {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
+        let exported = Key::NEW.after(Event::HandOver).filter(|_| self.has_stale_export);
         let member = |at| Member {
-            key: Key::NEW,
+            key: exported.filter(|_| at == 0).unwrap_or(Key::NEW),
             serves: true,
             is_proven: true,
             is_legacy: false,
@@ -147,7 +148,7 @@ impl Model for Removal {
         let mut state = last.clone();
         self.take(&mut state, &step)?;
 
-        if matches!(step, Step::TakeOut(_) | Step::Restore { .. } | Step::Upgrade(_)) {
+        if matches!(step, Step::TakeOut(_) | Step::Restore { .. }) {
             state.must_sign = false;
         }
         state.must_sign |=

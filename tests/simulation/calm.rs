@@ -56,6 +56,9 @@ impl World {
             self.after(delay, Event::Leader { pid, leader });
         }
         let mut order = members;
+        if self.has(Trouble::LeaveOut) {
+            order.retain(|&seat| self.homes[self.seats[seat].home].keys.is_served);
+        }
         while !order.is_empty() {
             let index = usize::try_from(self.rng.below(order.len() as u64)).unwrap();
             self.calm_seats.push_back(order.swap_remove(index));

@@ -16,6 +16,8 @@ use super::world::{Event, Pid, World};
 pub struct HandOver {
     /// The members sign up to this height; without one, they have exported their state.
     ceiling: Option<Height>,
+    /// Instead of exporting, they take the chain out of their settings.
+    takes_out: bool,
     has_begun: bool,
 }
 
@@ -35,7 +37,7 @@ impl World {
         }
     }
 
-    /// `state ceiling` on one member after the other, or `state export`. The backups are from before that.
+    /// `state ceiling`, `state export` or taking the chain out, on one member after the other. The backups are from before that.
     pub fn hand_over(&mut self) {
         if std::mem::replace(&mut self.hand_over.has_begun, true) {
             return;
@@ -46,6 +48,8 @@ impl World {
         }
         if self.rng.chance(500) {
             self.hand_over.ceiling = Height::new(self.highest() + 2).ok();
+        } else if !self.dealt.is_whole() && !self.has(Trouble::Holders) {
+            self.hand_over.takes_out = self.rng.chance(500);
         }
         self.limit_next();
     }
@@ -55,11 +59,12 @@ impl World {
         if self.calm {
             return;
         }
-        let ceiling = self.hand_over.ceiling;
+        let HandOver { ceiling, takes_out, .. } = self.hand_over;
         let lacks = |member: &MemberId| {
             let home = &self.homes[self.seats[self.own_seat(*member)].home];
             match peek(&home.dir, chain(), &self.dealt.key.id) {
                 Ok(stored) if ceiling.is_some() => stored.record.set_ceiling() != ceiling,
+                Ok(stored) if takes_out => home.keys.is_served || stored.record.state().is_active(),
                 Ok(stored) => stored.record.state() != KeyState::HandedOver,
                 // Who never had a share has no watermark, or gets it with the next one.
                 Err(_) => home.keys.is_served,
@@ -72,15 +77,33 @@ impl World {
             self.oracle.elsewhere_above = Some(above);
             return self.roll_back_in_turn();
         };
-        let event = match ceiling {
-            Some(_) => watermark::Event::SetCeiling(ceiling),
-            None => watermark::Event::HandOver,
+        let is_set = match ceiling {
+            Some(_) => self.change_watermark(member, watermark::Event::SetCeiling(ceiling)),
+            None if takes_out => self.take_out(member),
+            None => self.change_watermark(member, watermark::Event::HandOver),
         };
-        let is_set = self.change_watermark(member, event);
         self.story
             .tell(self.now, 0, || format!("member {member} hands over at {ceiling:?}: {is_set}"));
         let pause = self.rng.between(10, 200) * MS;
         self.after(pause, Event::Do(Box::new(Self::limit_next)));
+    }
+
+    /// The last member takes the chain out. The others have to keep signing.
+    pub fn leave_out(&mut self) {
+        let Some(member) = self.plan.members().pop_last() else { return };
+        let is_served = self.homes[self.seats[self.own_seat(member)].home].keys.is_served;
+        if is_served && self.take_out(member) {
+            self.story.tell(self.now, 0, || format!("member {member} leaves the chain out"));
+        }
+    }
+
+    /// Restarts a member without the chain in its settings.
+    fn take_out(&mut self, member: MemberId) -> bool {
+        let is_out = self.change_watermark(member, watermark::Event::LeaveOut);
+        let home = self.seats[self.own_seat(member)].home;
+        self.homes[home].keys.is_served &= !is_out;
+        self.figures.taken_out += u64::from(is_out);
+        is_out
     }
 
     /// A limit is lost only if several disks forget it, one after the other.

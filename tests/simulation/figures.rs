@@ -68,6 +68,7 @@ figures! {
     rejoined: "states made anew",
     trusted: "disks trusted",
     handed_over_keys: "keys handed over to another signer",
+    taken_out: "chains taken out of a member's settings",
     begun_keys: "keys that began after their old signer",
     moves_broken_off: "old signers that were started again",
     shares_renewed: "changes of shares finished",

@@ -154,8 +154,10 @@ pub enum Trouble {
     Rejoin,
     /// A machine is lost with its keys, and another one takes its place.
     LoseMachine,
-    /// All members get a ceiling or export their state, one after the other, and then another signer begins.
+    /// All members get a ceiling, export their state or take the chain out, one after the other, and then another signer begins.
     HandOver,
+    /// One member takes the chain out.
+    LeaveOut,
     /// The key waits at first, while another signer signs with it. That one stops, and the operators approve its state.
     OldSigner,
 }
@@ -183,6 +185,9 @@ impl Plan {
         let shape = if rng.chance(15) { Shape::Shares(4, 6) } else { shape };
         if shape.n() > 1 && seed % 20 == 11 {
             return Self::with_old_signer(seed, shape, rng);
+        }
+        if !shape.is_whole() && seed % 20 == 13 {
+            return Self::with_one_left_out(seed, shape, rng);
         }
         let cheat = Self::draw_cheat(shape, &mut rng);
         if !shape.is_whole() && cheat.is_none() && rng.chance(500) {
@@ -269,6 +274,12 @@ impl Plan {
         let mut plan = Self::with_same_holders(seed, shape, rng);
         plan.troubles.push(Trouble::HandOver);
         plan
+    }
+
+    /// A cluster in which one member leaves the chain out, and machines only reboot.
+    fn with_one_left_out(seed: u64, shape: Shape, rng: Rng) -> Self {
+        let troubles = vec![Trouble::LeaveOut, Trouble::PowerCut, Trouble::PowerCutOfAll];
+        Self { troubles, ..Self::with_same_holders(seed, shape, rng) }
     }
 
     /// A cluster that takes a key over; the holders of half of those with shares change meanwhile.

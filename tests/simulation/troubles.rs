@@ -58,6 +58,7 @@ impl World {
             Trouble::Rejoin => self.rejoin(),
             Trouble::LoseMachine => self.lose_machine(),
             Trouble::HandOver => self.hand_over(),
+            Trouble::LeaveOut => self.leave_out(),
         }
         let next = self.rng.below(2 * self.plan.trouble_every);
         self.after(next, Event::Trouble);

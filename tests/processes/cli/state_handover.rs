@@ -130,7 +130,8 @@ fn a_ceiling_outlives_an_export_that_is_taken_back() {
     let exported = ceremony.state(1, &["export", "--disk-is-never-restored"]).done();
     let shown = ceremony.state(1, &["show"]).done();
     assert!(shown.contains("handed over to another signer"), "{shown}");
-    ceremony.state(1, &["ceiling", "--clear"]).refused(3, &["handed over", "nothing was changed"]);
+    let raised = ceremony.state(1, &["ceiling", "--height", "30000"]);
+    raised.refused(3, &["handed over", "nothing was changed"]);
     ceremony.write("back.json", &exported);
     ceremony.state(1, &["import", "--from", "cometbft", &ceremony.path("back.json")]).done();
     let shown = ceremony.state(1, &["show"]).done();

@@ -1,9 +1,9 @@
-//! Compares [`transition`] with the code that each caller had before it, on all small values.
+//! The diagram of the design page, and what every event keeps, on all small values.
 
-use super::{Event, FileCondition, Lifts, Reports, Transition, transition};
+use super::{Event, FileCondition, Refusal, Reports, transition};
 use crate::privval::{BlockId, Fields, Vote, VoteKind};
 use crate::types::{Height, Round, Threshold, Timestamp, UnixMillis};
-use crate::watermark::{Elsewhere, Mark, Record, Told, highest, merge, merge_records};
+use crate::watermark::{Elsewhere, KeyState, Mark, Record, Told};
 
 const THEN: UnixMillis = UnixMillis(7_000);
 const NOW: UnixMillis = UnixMillis(9_000);
@@ -66,182 +66,149 @@ fn answers() -> Vec<Vec<Told>> {
     answers
 }
 
-/// `WatermarkFile::write`.
-fn written(record: Record, own: Option<&Record>) -> Record {
-    own.into_iter().fold(record, Record::keeping_limits_of)
+fn reports(told: &[Told]) -> Reports<'_> {
+    Reports { told, threshold: Threshold::new(2, 3).unwrap(), lowest: 0 }
+}
+
+/// A record in each state: staged, active, active up to height 9, left out, handed over.
+fn in_each_state() -> [Record; 5] {
+    let active = Record::at_mark(vote(5, 1), THEN);
+    [
+        Record::before_begin(THEN),
+        active.clone(),
+        active.clone().with_ceiling(Some(height(9))),
+        active.clone().with_elsewhere(Some(Elsewhere::LeftOut)),
+        active.with_elsewhere(Some(Elsewhere::HandedOver)),
+    ]
 }
 
 #[track_caller]
-fn assert_same(own: Option<&Record>, event: Event<'_>, before: Option<Record>) {
-    let now = transition(own, event, NOW).ok().map(|next| next.record().clone());
-    assert_eq!(now, before, "{own:?}, {event:?}");
+fn assert_leads_to(event: Event<'_>, expected: [Result<KeyState, Refusal>; 5]) {
+    let next = |own: Record| transition(Some(&own), event, NOW).map(|next| next.record().state());
+    assert_eq!(in_each_state().map(next), expected, "{event:?}");
+}
+
+const STAGED: Result<KeyState, Refusal> = Ok(KeyState::Staged);
+const ACTIVE: Result<KeyState, Refusal> = Ok(KeyState::Active);
+const LEFT_OUT: Result<KeyState, Refusal> = Ok(KeyState::LeftOut);
+const HANDED_OVER: Result<KeyState, Refusal> = Ok(KeyState::HandedOver);
+
+fn up_to(ceiling: i64) -> KeyState {
+    KeyState::ActiveUpTo(height(ceiling))
 }
 
 #[test]
-fn commands_write_what_they_wrote_before() {
-    for record in &records() {
-        let own = Some(record);
-        let is_inactive = record.elsewhere().is_some();
+fn commands_move_a_key_as_the_diagram_shows() {
+    let (limited, lower) = (Ok(up_to(9)), Ok(up_to(7)));
+    let (is_staged, is_inactive) = (Err(Refusal::Staged), Err(Refusal::Inactive));
 
-        for ceiling in [None, Some(height(4)), Some(height(6))] {
-            let is_refused = is_inactive && (ceiling.is_some() || record.set_ceiling().is_none());
-            let before = (!is_refused).then(|| record.clone().with_ceiling(ceiling));
-            assert_same(own, Event::SetCeiling(ceiling), before);
-        }
+    let set_ceiling = Event::SetCeiling(Some(height(7)));
+    assert_leads_to(set_ceiling, [is_inactive, lower, lower, is_inactive, is_inactive]);
+    assert_leads_to(
+        Event::SetCeiling(None),
+        [is_inactive, ACTIVE, ACTIVE, is_inactive, is_inactive],
+    );
+    assert_leads_to(
+        Event::HandOver,
+        [is_staged, HANDED_OVER, HANDED_OVER, HANDED_OVER, HANDED_OVER],
+    );
+    assert_leads_to(Event::LeaveOut, [STAGED, LEFT_OUT, LEFT_OUT, LEFT_OUT, HANDED_OVER]);
+    assert_leads_to(Event::Reset, [is_staged, ACTIVE, ACTIVE, ACTIVE, ACTIVE]);
 
-        let is_staged = is_inactive && record.mark().cloned() == floor(1);
-        let exported = record.clone().with_elsewhere(Some(Elsewhere::HandedOver));
-        assert_same(own, Event::HandOver, (!is_staged).then_some(exported));
-        let reset = Record::never_signed(NOW).with_lowest(record.lowest());
-        assert_same(own, Event::Reset, (!is_staged).then_some(reset));
-        let left_out = record.clone().with_elsewhere(Some(Elsewhere::LeftOut));
-        assert_same(
-            own,
-            Event::LeaveOut,
-            Some(if is_inactive { record.clone() } else { left_out }),
-        );
-
-        for found in marks() {
-            assert_same(own, Event::Import(found.as_ref()), import(record, found.clone()));
-        }
-        for to in [1, 4, 5, 6].map(height) {
-            use FileCondition::{Current, Damaged, RolledBack, Unverified};
-            for file in [Current, Unverified, RolledBack, Damaged] {
-                assert_same(own, Event::Raise(to, file), raise(record, to, file));
-            }
-        }
-    }
-}
-
-fn import(recorded: &Record, found: Option<Mark>) -> Option<Record> {
-    if found.as_ref().map(Mark::hrs) < recorded.hrs() {
-        return None;
-    }
-    let merged = highest([recorded.mark().cloned(), found]);
-    let Some(mark) = merged.filter(|mark| recorded.mark() != Some(mark)) else {
-        let is_refused = recorded.elsewhere().is_some() && recorded.mark().is_none();
-        return (!is_refused).then(|| recorded.clone().with_elsewhere(None));
-    };
-    Some(written(Record::moved_in(mark, NOW), Some(recorded)))
-}
-
-fn raise(record: &Record, to: Height, file: FileCondition) -> Option<Record> {
-    let is_damaged = file == FileCondition::Damaged;
-    let (floor, before) = (Record::floor(to, NOW).hrs(), record.hrs());
-    if floor < before || (!is_damaged && floor == before && record.elsewhere().is_none()) {
-        return None;
-    }
-    let stays = |it: &Elsewhere| match file {
-        FileCondition::RolledBack => true,
-        FileCondition::Unverified => *it == Elsewhere::HandedOver,
-        FileCondition::Current | FileCondition::Damaged => is_damaged,
-    };
-    let floor = Record::floor(to, NOW).with_elsewhere(record.elsewhere().filter(stays));
-    Some(written(floor, Some(record)))
+    let last = vote(6, 1);
+    let is_active = Err(Refusal::AlreadyActive);
+    assert_leads_to(Event::Import(Some(&last)), [ACTIVE, ACTIVE, limited, ACTIVE, ACTIVE]);
+    let begin = Event::Begin { last: &last, active: &[] };
+    assert_leads_to(begin, [ACTIVE, is_active, is_active, ACTIVE, ACTIVE]);
 }
 
 #[test]
-fn new_keys_write_what_they_wrote_before() {
-    let firsts = marks().into_iter().flatten().map(|mark| Record::moved_in(mark, NOW));
-    let firsts: Vec<Record> =
-        firsts.chain([Record::never_signed(NOW), Record::before_begin(NOW)]).collect();
-    for own in &records() {
-        for lowest in [0, 3] {
-            for first in firsts.iter().map(Some).chain([None]) {
-                let record = match first {
-                    Some(first) if first.awaits_begin() => {
-                        let higher = if first.hrs() > own.hrs() { first } else { own };
-                        higher.clone().with_elsewhere(own.elsewhere().or(first.elsewhere()))
-                    }
-                    Some(first) if first.hrs() > own.hrs() => first.clone(),
-                    _ => own.clone(),
-                };
-                let before = written(record.with_lowest(lowest), Some(own));
-                assert_same(Some(own), Event::AddChain { first, lowest }, Some(before));
-            }
-            for (first, is_first_generation) in
-                firsts.iter().flat_map(|it| [(it, true), (it, false)])
-            {
-                let is_left_out =
-                    is_first_generation && own.elsewhere() == Some(Elsewhere::LeftOut);
-                let kept = own.elsewhere().filter(|_| !is_left_out || first.hrs() < own.hrs());
-                let merged = merge(Some(own), [first.mark()], NOW).unwrap_or_else(|| own.clone());
-                let record = merged.with_elsewhere(kept.or(first.elsewhere())).with_lowest(lowest);
-                let event = Event::AddKey { first, is_first_generation, lowest };
-                assert_same(Some(own), event, Some(written(record, Some(own))));
-            }
-        }
+fn raising_a_doubtful_file_activates_no_key() {
+    let raise = |file| Event::Raise(height(6), file);
+    let limited = Ok(up_to(9));
+
+    assert_leads_to(raise(FileCondition::Current), [ACTIVE, ACTIVE, limited, ACTIVE, ACTIVE]);
+    assert_leads_to(
+        raise(FileCondition::Unverified),
+        [ACTIVE, ACTIVE, limited, ACTIVE, HANDED_OVER],
+    );
+    for file in [FileCondition::RolledBack, FileCondition::Damaged] {
+        assert_leads_to(raise(file), [LEFT_OUT, ACTIVE, limited, LEFT_OUT, HANDED_OVER]);
     }
 }
 
 #[test]
-fn recovered_files_of_unserved_chains_are_written_as_before() {
+fn peers_move_a_key_as_the_diagram_shows() {
+    let [_, active, _, left_out, handed_over] = in_each_state().map(Told::from);
+    let limited = Ok(up_to(9));
+
+    let all_active = [active.clone(), active.clone()];
+    let (is_active, too_few) = (Err(Refusal::AlreadyActive), Err(Refusal::TooFewActive));
+    assert_leads_to(
+        Event::Follow(reports(&all_active)),
+        [ACTIVE, is_active, is_active, ACTIVE, too_few],
+    );
+
+    let one_left_out = [active.clone(), left_out.clone()];
+    assert_leads_to(
+        Event::Learn(reports(&one_left_out)),
+        [LEFT_OUT, ACTIVE, limited, LEFT_OUT, HANDED_OVER],
+    );
+    let all_left_out = [left_out.clone(), left_out];
+    assert_leads_to(
+        Event::Learn(reports(&all_left_out)),
+        [LEFT_OUT, LEFT_OUT, LEFT_OUT, LEFT_OUT, HANDED_OVER],
+    );
+    assert_leads_to(Event::Learn(reports(&[active, handed_over])), [HANDED_OVER; 5]);
+}
+
+/// Returns the next record, unless the event is refused.
+#[track_caller]
+fn assert_only_tightens(own: &Record, event: Event<'_>) -> Option<Record> {
+    let next = transition(Some(own), event, NOW).ok()?.record().clone();
+    assert!(next.lowest() >= own.lowest(), "{own:?}, {event:?}");
+    if !matches!(event, Event::Reset) {
+        assert!(next.hrs() >= own.hrs(), "{own:?}, {event:?}");
+    }
+    if let (Some(ceiling), false) =
+        (own.set_ceiling(), matches!(event, Event::Reset | Event::SetCeiling(_)))
+    {
+        assert!(next.set_ceiling().is_some_and(|next| next <= ceiling), "{own:?}, {event:?}");
+    }
+    Some(next)
+}
+
+#[test]
+fn no_command_lowers_a_watermark_or_lifts_a_limit_that_it_is_not_for() {
+    let (marks, records) = (marks(), records());
+    let mut events = vec![Event::HandOver, Event::LeaveOut, Event::Reset, Event::SetCeiling(None)];
+    events.extend([1, 5, 6].map(|to| Event::Raise(height(to), FileCondition::Current)));
+    events.extend(marks.iter().map(|mark| Event::Import(mark.as_ref())));
+    events.extend(marks.iter().flatten().map(|last| Event::Begin { last, active: &[] }));
+    for first in &records {
+        events.push(Event::AddChain { first: Some(first), lowest: 0 });
+        events.push(Event::AddKey { first, is_first_generation: true, lowest: 0 });
+    }
+
+    for own in &records {
+        for &event in &events {
+            assert_only_tightens(own, event);
+        }
+    }
+}
+
+#[test]
+fn no_report_of_a_recovery_or_a_reshare_activates_a_key() {
     let records = records();
-    for own in records.iter().map(Some).chain([None]) {
-        for found in &records {
-            let learnt = &Transition { record: found.clone(), lifts: Lifts::Nothing };
-
-            let outdated = own.filter(|own| found.hrs() < own.hrs());
-            let record = outdated.map_or(found.clone(), |own| own.clone().keeping_limits_of(found));
-            let event = Event::StoreUnserved { learnt, is_damaged: false };
-            assert_same(own, event, Some(written(record, own)));
-
-            let elsewhere = own.and_then(Record::elsewhere).or(found.elsewhere());
-            let merged = merge(own, [found.mark()], found.at());
-            let record = merged.or(own.cloned()).unwrap_or_else(|| found.clone());
-            let record = record.keeping_limits_of(found);
-            let record = record.with_elsewhere(elsewhere.or(Some(Elsewhere::LeftOut)));
-            let event = Event::StoreUnserved { learnt, is_damaged: true };
-            assert_same(own, event, Some(written(record, own)));
+    for told in &answers() {
+        let held: Vec<Record> = told.iter().map(|peer| peer.record.clone()).collect();
+        let threshold = reports(told).threshold;
+        let join = Event::JoinHolders { records: &held, threshold, lowest: 0, has_share: true };
+        for own in &records {
+            for event in [Event::Learn(reports(told)), Event::LearnUnserved(reports(told)), join] {
+                let next = assert_only_tightens(own, event).unwrap();
+                assert!(own.state().is_active() || !next.state().is_active(), "{own:?}, {event:?}");
+            }
         }
-    }
-}
-
-#[test]
-fn reports_of_peers_change_what_they_changed_before() {
-    let (records, answers) = (records(), answers());
-    for threshold in [(2, 3), (3, 4)].map(|(t, n)| Threshold::new(t, n).unwrap()) {
-        for own in records.iter().map(Some).chain([None]) {
-            answers.iter().for_each(|told| compare_reports(own, told, threshold));
-        }
-    }
-}
-
-fn compare_reports(own: Option<&Record>, told: &[Told], threshold: Threshold) {
-    let reports = Reports { told, threshold, lowest: 0 };
-    let merged = merge_records(own, told, threshold, NOW);
-    let unchanged = || own.cloned().unwrap_or(Record::never_signed(NOW));
-
-    let record = merged.clone().unwrap_or_else(unchanged).with_lowest(3);
-    let elsewhere = record.elsewhere().or(own.and_then(Record::elsewhere));
-    let event = Event::Learn(Reports { lowest: 3, ..reports });
-    assert_same(own, event, Some(record.with_elsewhere(elsewhere)));
-
-    let unserved = merged.clone().map_or_else(unchanged, |record| {
-        let unknown = own.is_none().then_some(Elsewhere::LeftOut);
-        let elsewhere = own.and_then(Record::elsewhere).or(record.elsewhere()).or(unknown);
-        record.with_elsewhere(elsewhere)
-    });
-    assert_same(own, Event::LearnUnserved(reports), Some(unserved));
-
-    let inactive = own.filter(|own| own.elsewhere().is_some());
-    let followed = inactive.and(merged).filter(|record| record.elsewhere().is_none());
-    assert_same(own, Event::Follow(reports), followed);
-
-    let last = vote(5, 2);
-    let begun = inactive.and_then(|own| {
-        let known = told.iter().map(|it| &it.record).chain([own]);
-        let mark = highest(known.map(|it| it.mark().cloned()).chain([Some(last.clone())]))?;
-        Some(Record::moved_in(mark, NOW).keeping_limits_of(own))
-    });
-    assert_same(own, Event::Begin { last: &last, active: told }, begun);
-
-    let records: Vec<Record> = told.iter().map(|it| it.record.clone()).collect();
-    for has_share in [true, false] {
-        let told = records.iter().map(|it| Told::by_holder(it.clone(), own.filter(|_| has_share)));
-        let merged = merge_records(own, &told.collect::<Vec<_>>(), threshold, NOW);
-        let before = written(merged.unwrap_or_else(unchanged).with_lowest(3), own);
-        let event = Event::JoinHolders { records: &records, threshold, lowest: 3, has_share };
-        assert_same(own, event, Some(before));
     }
 }

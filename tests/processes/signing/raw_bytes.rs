@@ -190,6 +190,7 @@ fn assert_refuses_everything_else(asker: &mut Asker) {
 }
 
 #[test]
+#[ignore = "needs a core to itself; step: heavy"]
 fn a_node_alone_signs_both_forms_with_its_key_file() {
     let mut asker = Asker::listen();
     let shape = Shape::file(1).raw_bytes(&[1], "sign_bytes").validator(1, asker.address());
@@ -213,6 +214,7 @@ fn a_node_alone_signs_both_forms_with_its_key_file() {
 }
 
 #[test]
+#[ignore = "needs a core to itself; step: heavy"]
 fn a_mebibyte_of_raw_bytes_travels_between_members() {
     let mut asker = Asker::listen();
     let shape = Shape::new(2, 3).raw_bytes(&[1, 2, 3], "sign_bytes").validator(3, asker.address());

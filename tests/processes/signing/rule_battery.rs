@@ -111,11 +111,13 @@ fn a_secp256k1eth_key_file_passes_alone() {
 }
 
 #[test]
+#[ignore = "needs a core to itself; step: heavy"]
 fn an_ml_dsa_65_key_file_passes_alone() {
     passes(Shape::file(1).algorithm(Algorithm::MlDsa65));
 }
 
 #[test]
+#[ignore = "needs a core to itself; step: heavy"]
 fn an_ml_dsa_65_key_file_passes_in_a_cluster() {
     passes(Shape::file(3).algorithm(Algorithm::MlDsa65));
 }

@@ -63,6 +63,7 @@ fn survives_messages(shape: Shape, unix: bool) {
 }
 
 #[test]
+#[ignore = "needs a core to itself; step: heavy"]
 fn messages_that_make_no_sense_harm_nobody_alone() {
     survives_messages(alone(), false);
 }
@@ -97,6 +98,7 @@ fn survives_streams(shape: Shape, unix: bool, step: usize) {
 }
 
 #[test]
+#[ignore = "needs a core to itself; step: heavy"]
 fn streams_that_break_harm_nobody_alone() {
     survives_streams(alone(), false, 1);
 }

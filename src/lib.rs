@@ -15,7 +15,7 @@
 // They panic where nobody reads any more, and wait for whoever reads slowly.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
 // Only `watermark::transition` may change the state of a key; see clippy.toml.
-#![cfg_attr(not(test), forbid(clippy::disallowed_methods))]
+#![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod privval;
 pub mod watermark;

@@ -11,7 +11,9 @@ use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::Settled;
 use cosigner::signing::{Effect, Engine, EngineOptions, Input, Starting, Task, Verdict};
 use cosigner::types::{Height, Incarnation, MemberId, UnixMillis};
-use cosigner::watermark::{JumpLimit, Record, SLOT_BYTES, SlotDisk, Stored, Transition, WatermarkFile};
+use cosigner::watermark::{
+    JumpLimit, Record, SLOT_BYTES, SlotDisk, Stored, Transition, WatermarkFile,
+};
 
 use super::keys::{CHAIN, CHEAT, Rng, id, incarnation, key, signed_incarnation};
 use super::oracle::{Asked, Oracle, take_gave};

@@ -39,7 +39,7 @@ Searches every state that a small cluster of cosigners can reach, in the model o
 
 Usage: scripts/model COMMAND [OPTIONS]
 
-  check         what is searched to the end within a minute
+  check         the small clusters, each to its end
   mutations     takes out one condition after the other: each has to be missed
   deep          the large clusters, as far as the time goes
   handover      a key is handed over to new shares; then without one condition after the other
@@ -49,7 +49,7 @@ Usage: scripts/model COMMAND [OPTIONS]
   removal       a chain is taken out while machines reboot and are restored; then without each condition
 
   --only TEXT   those with TEXT in their name, such as '3-of-4', 'NoTag'
-  --seconds N   for each cluster: 60 if absent, for `deep` 120, for `handover` and `signer` 240
+  --seconds N   for each search. If absent: no limit for `check`, 60 for `mutations`, 120 for `deep`, else 240
   --threads N   1 if absent
   --story       prints each step of what was found
 
@@ -75,6 +75,19 @@ struct Arguments {
     seconds: Option<u64>,
     threads: usize,
     story: bool,
+}
+
+impl Arguments {
+    fn limits(&self) -> Limits {
+        let default = match self.command.as_str() {
+            // Every case is finite, and the verdict must not depend on the load of the machine.
+            "check" => None,
+            "mutations" => Some(60),
+            "deep" => Some(120),
+            _ => Some(240),
+        };
+        Limits { seconds: self.seconds.or(default), threads: self.threads }
+    }
 }
 
 fn arguments() -> Result<Option<Arguments>, String> {
@@ -157,9 +170,7 @@ fn main() -> ExitCode {
 
 /// Searches clusters with every condition in its place.
 fn check(arguments: &Arguments, part: Part) -> Searched {
-    let default = if part == Part::Check { 60 } else { 120 };
-    let limits =
-        Limits { seconds: arguments.seconds.unwrap_or(default), threads: arguments.threads };
+    let limits = arguments.limits();
     let chosen = |cluster: &Cluster| cluster.part == part && cluster.name.contains(&arguments.only);
     let began = Instant::now();
     let (mut is_right, mut states, mut count) = (true, 0, 0);
@@ -184,8 +195,7 @@ fn check(arguments: &Arguments, part: Part) -> Searched {
 
 /// Searches one of the small models.
 fn small(arguments: &Arguments, run: impl Fn(&Options)) -> Searched {
-    let limits = Limits { seconds: arguments.seconds.unwrap_or(240), threads: arguments.threads };
-    let options = Options::new(&arguments.only, limits, arguments.story);
+    let options = Options::new(&arguments.only, arguments.limits(), arguments.story);
     run(&options);
     options.finish()
 }
@@ -206,7 +216,7 @@ fn judge(seen: &Seen, blocks: bool, part: Part) -> (String, bool) {
 
 /// Takes out one condition after the other.
 fn mutations(arguments: &Arguments) -> Searched {
-    let limits = Limits { seconds: arguments.seconds.unwrap_or(60), threads: arguments.threads };
+    let limits = arguments.limits();
     let began = Instant::now();
     let (mut is_right, mut count) = (true, 0);
     println!(

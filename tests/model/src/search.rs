@@ -14,8 +14,16 @@ use crate::state::{Names, Slot};
 use crate::steps::Step;
 
 pub struct Limits {
-    pub seconds: u64,
+    /// For each search. Without it, a search runs to its end.
+    pub seconds: Option<u64>,
     pub threads: usize,
+}
+
+impl Limits {
+    /// When a search that starts now has to give up.
+    pub fn deadline(&self) -> Option<Instant> {
+        self.seconds.map(|seconds| Instant::now() + Duration::from_secs(seconds))
+    }
 }
 
 /// What has come out of several searches.
@@ -58,11 +66,11 @@ pub struct Found {
 /// Searches until something is found that must not be; without a condition, until that is found which follows.
 pub fn search(protocol: Protocol, without: Option<(Mutation, Expected)>, limits: &Limits) -> Seen {
     let began = Instant::now();
-    let until = began + Duration::from_secs(limits.seconds);
+    let until = limits.deadline();
     let mutation = without.map(|(mutation, _)| mutation);
     let sought = without
         .map(|(_, expected)| if expected == Expected::Stuck { NOT_STUCK } else { ONE_SIGNATURE });
-    let protocol = Protocol { mutation, until: Some(until), sought, ..protocol };
+    let protocol = Protocol { mutation, until, sought, ..protocol };
     let copy = protocol.copy();
     let searched = Arc::clone(&protocol.searched);
     let checker = protocol
@@ -71,7 +79,7 @@ pub fn search(protocol: Protocol, without: Option<(Mutation, Expected)>, limits:
         .finish_when(HasDiscoveries::AnyFailures)
         .spawn_bfs()
         .join();
-    let finished = Instant::now() < until;
+    let finished = until.is_none_or(|until| Instant::now() < until);
     searched.store(true, Ordering::Relaxed);
     let mut discoveries = checker.discoveries();
     let has_signed = discoveries.remove(SIGNED).is_some();

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::collections::HashMap;
 use std::fmt::{Debug, Display};
 use std::hash::Hash;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use stateright::{Checker as _, HasDiscoveries, Model};
 
@@ -100,13 +100,13 @@ impl<'o> Options<'o> {
         searched
     }
 
-    /// Searches a case, unless it was not asked for. `model` gets the time at which it has to give up.
+    /// Searches a case, unless it was not asked for. `model` gets the time at which it has to give up, if any.
     pub fn run<M>(
         &self,
         without: &str,
         case: &str,
         expected: Expected,
-        model: impl FnOnce(Instant) -> M,
+        model: impl FnOnce(Option<Instant>) -> M,
     ) where
         M: Model + Send + Sync + 'static,
         M::State: Clone + Debug + Hash + PartialEq + Send + Sync + 'static,
@@ -116,7 +116,7 @@ impl<'o> Options<'o> {
             return;
         }
         let began = Instant::now();
-        let until = began + Duration::from_secs(self.limits.seconds);
+        let until = self.limits.deadline();
         let checker = model(until)
             .checker()
             .threads(self.limits.threads)
@@ -124,7 +124,7 @@ impl<'o> Options<'o> {
             .spawn_bfs()
             .join();
         // What was found after that cannot be told: there are no steps any more.
-        let is_finished = Instant::now() < until;
+        let is_finished = until.is_none_or(|until| Instant::now() < until);
         let discoveries = if is_finished { checker.discoveries() } else { HashMap::new() };
         let found = discoveries.into_iter().next();
         let steps = found.as_ref().map_or_else(Vec::new, |(_, path)| path.clone().into_actions());

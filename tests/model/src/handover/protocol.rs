@@ -98,8 +98,8 @@ pub struct Handover {
 const ANY: u8 = 1 << 7;
 
 impl Handover {
-    pub const fn until(self, until: Instant) -> Self {
-        Self { until: Some(until), ..self }
+    pub const fn until(self, until: Option<Instant>) -> Self {
+        Self { until, ..self }
     }
 
     pub fn keeps(&self, condition: Condition) -> bool {

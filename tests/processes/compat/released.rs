@@ -38,6 +38,7 @@ impl Released {
         tar.args(["--no-same-owner", "-xpzf"]).arg(archive.with_extension("tar.gz"));
         let done = tar.arg("-C").arg(directory.path()).output().unwrap();
         assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
+        redirect_boot_records(directory.path(), &directory.path().join("gone-with-a-reboot"));
         let memory = tempfile::Builder::new().prefix("cosigner-test.").tempdir_in("/dev/shm");
         Self { directory, memory: memory.unwrap(), running: Vec::new() }
     }
@@ -90,6 +91,19 @@ impl Released {
         assert!(matches!(signed, Ending::Signed(_)), "{signed:?}\n{}", log());
         let old = asker.ask(&Ask::new(Kind::Precommit, last, [8; 32]), TIMEOUT);
         assert!(matches!(old, Ending::Refused(_)), "{old:?}\n{}", log());
+    }
+}
+
+/// The archived homes name a machine-wide directory for their boot records. A cosigner would use it
+/// if it existed on this machine, and would find the records of other runs there.
+fn redirect_boot_records(dir: &Path, place: &Path) {
+    for entry in fs::read_dir(dir).unwrap() {
+        let path = entry.unwrap().path();
+        if path.is_dir() {
+            redirect_boot_records(&path, place);
+        } else if path.ends_with("state/witness_dir") {
+            fs::write(&path, place.as_os_str().as_encoded_bytes()).unwrap();
+        }
     }
 }
 

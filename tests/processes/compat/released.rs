@@ -12,6 +12,7 @@ use cosigner::types::{Algorithm, PublicKey};
 use tempfile::TempDir;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::ceremony::modes;
 use crate::support::process::{Process, tail};
 use crate::support::wait::TIMEOUT;
 use crate::support::{cluster, ports};
@@ -97,11 +98,8 @@ impl Released {
 /// The archived homes name a machine-wide directory for their boot records. A cosigner would use it
 /// if it existed on this machine, and would find the records of other runs there.
 fn redirect_boot_records(dir: &Path, place: &Path) {
-    for entry in fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            redirect_boot_records(&path, place);
-        } else if path.ends_with("state/witness_dir") {
+    for (path, ..) in modes(dir) {
+        if path.ends_with("state/witness_dir") {
             fs::write(&path, place.as_os_str().as_encoded_bytes()).unwrap();
         }
     }

@@ -5,11 +5,15 @@
 //! 2. [`DiskAtStart::start`]: a member, if the boot record of this boot proves its disk.
 //! 3. [`Adoption::complete`]: a member that has heard enough others, and has written down what they know.
 
+mod verdict;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::key::ChainKey;
 use crate::types::{ChainId, KeyId, MemberId, Threshold};
 use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, file_name};
+
+pub use verdict::{Rollback, Verdict};
 
 /// The name of a member's incarnation records among the files of a boot record.
 pub const INCARNATIONS: &str = "incarnations";
@@ -140,30 +144,51 @@ pub struct DiskAtStart<'a> {
 }
 
 impl DiskAtStart<'_> {
+    /// The verdict on a member's disk. A known rollback outweighs every proof.
+    pub fn verdict(&self) -> Verdict {
+        if self.is_refuted {
+            Verdict::RolledBack(Rollback::Recorded)
+        } else if let Some(why) = self.contradiction() {
+            Verdict::RolledBack(Rollback::Contradicted(why))
+        } else if self.is_lost {
+            Verdict::Lost
+        } else if self.fits_a_boot_record() {
+            Verdict::Current
+        } else {
+            Verdict::Unverified { except: BTreeSet::new() }
+        }
+    }
+
     /// Whether the member may sign at once, or whom it must ask.
     pub fn start(&self, holders: &Holders) -> Start {
-        let is_proven = self.is_proven();
-        // After the operator's word, another machine may still have a boot record that proves an image of this disk: the others have
-        // to know that another incarnation has begun. Nobody waits for them.
-        if is_proven && !self.is_vouched_for {
-            return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
-        }
-        let has_gone_back = self.is_refuted || self.contradiction().is_some();
+        let (is_lost, is_operator_trusted) = match self.verdict() {
+            Verdict::Current if !self.is_vouched_for => {
+                return Start::StateCurrent(StateCurrent::OF_A_MEMBER);
+            }
+            // Another machine may still have a boot record that proves an image of this disk. So the
+            // peers have to hear of a new incarnation, although the start does not wait for them.
+            Verdict::Current => (false, true),
+            Verdict::Unverified { .. } => (false, self.is_first_of_boot()),
+            Verdict::Lost | Verdict::RolledBack(_) => (true, false),
+        };
         Start::StateRecovery(MustAsk {
             needed: holders.answers_needed(self.is_replacement),
             // It could not tell others of a damaged file, whether it serves that chain or not.
-            is_lost: self.is_lost || self.has_damaged || has_gone_back,
-            is_operator_trusted: (is_proven && self.is_vouched_for) || self.is_first_of_boot(),
+            is_lost: is_lost || self.has_damaged,
+            is_operator_trusted,
         })
     }
 
-    /// Whether a boot record proves the disk, and none contradicts it.
+    /// Whether the verdict is [`Verdict::Current`].
     pub fn is_proven(&self) -> bool {
+        self.verdict() == Verdict::Current
+    }
+
+    fn fits_a_boot_record(&self) -> bool {
         let Some((boot, tag)) = self.boot.zip(self.tag) else { return false };
-        let proves = |it: &BootRecordContent| {
+        self.boot_records().any(|it| {
             it.proves(boot, &tag, &self.writes).is_ok() && self.foreign_file(it).is_none()
-        };
-        !self.is_lost && self.contradiction().is_none() && self.boot_records().any(proves)
+        })
     }
 
     /// Why the disk has certainly gone back in time, if a boot record says so.

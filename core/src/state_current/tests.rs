@@ -119,3 +119,19 @@ fn the_receipt_of_an_earlier_write_ends_no_recovery() {
     adoption.written(&file.write(&record).unwrap());
     assert!(adoption.complete().is_some());
 }
+
+#[test]
+fn a_recorded_rollback_outweighs_a_boot_record_and_the_operator() {
+    fn rebooted(disk: &mut DiskAtStart<'_>) {
+        (disk.here, disk.never_restored_since) = (None, Some(BootId([9; 16])));
+    }
+    assert_eq!(start(|disk| disk.is_refuted = true), "asks");
+    assert_eq!(start(|disk| (disk.is_refuted, disk.is_vouched_for) = (true, true)), "asks");
+
+    assert_eq!(start(rebooted), "tells the others");
+    let rebooted_after_a_rollback = |disk: &mut DiskAtStart<'_>| {
+        rebooted(disk);
+        disk.is_refuted = true;
+    };
+    assert_eq!(start(rebooted_after_a_rollback), "asks");
+}

@@ -258,6 +258,31 @@ fn a_watermark_made_by_hand_is_asked_for_also_where_the_disk_is_never_restored()
 }
 
 #[test]
+fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
+    let mut scene = Scene::started(Shape::new(2, 3));
+    scene.signs(1, 1..=3);
+    scene.cluster.kill(3);
+    let image = disk::snapshot(&mut scene.cluster, 1, "state", "image");
+    scene.signs(1, 4..=5);
+    scene.cluster.kill(1);
+    disk::put_back(&scene.cluster, 1, &image);
+
+    let home = scene.cluster.home(1).to_str().unwrap().to_owned();
+    let export = cosigner(&["state", "export", "--home", &home]);
+    export.refused(3, &["gone back in time"]);
+
+    let settings = scene.cluster.home(1).join("cosigner.toml");
+    let text = fs::read_to_string(&settings).unwrap();
+    let never = text.replacen("[node]\n", "[node]\ndisk_is_never_restored = true\n", 1);
+    fs::write(&settings, never).unwrap();
+    scene.cluster.reboot(1);
+    change_state(&scene, 1, |batch| put_proven_in(batch, BootId([7; 16])));
+    scene.cluster.start(1);
+    scene.cluster.wait_fenced_for(1, &[3]);
+    assert!(scene.cluster.log(1).contains("disk_is_never_restored does not count"));
+}
+
+#[test]
 fn new_homes_and_those_after_a_power_cut_wait_until_all_three_run() {
     let mut scene = Scene::new(Shape::new(2, 3).asking());
     let mut height = 1;

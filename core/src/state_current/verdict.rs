@@ -1,0 +1,61 @@
+//! The verdict on the disk of a home. A start and every command that writes act on the same one.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use crate::types::ChainId;
+use crate::watermark::Unproven;
+
+/// What this machine knows about the disk of a home, before anything is written to it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// A boot record of this boot proves that the disk has every write.
+    Current,
+    /// Nothing proves the disk and nothing contradicts it, as after a reboot.
+    Unverified {
+        /// The chains with which a standalone signer has nevertheless started in this boot.
+        except: BTreeSet<ChainId>,
+    },
+    /// The state was recreated empty, or the watermark of a served chain cannot be read.
+    Lost,
+    /// The disk has lost writes.
+    RolledBack(Rollback),
+}
+
+/// How a rollback is known.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Rollback {
+    /// An earlier start or command has recorded it, and no state recovery has ended since.
+    Recorded,
+    /// A boot record contradicts the disk.
+    Contradicted(Unproven),
+    /// These watermarks of a standalone signer are stale. Each stays so until it is raised.
+    Watermarks(BTreeMap<ChainId, Unproven>),
+}
+
+impl Verdict {
+    /// Whether the watermark of a chain is known to have every write.
+    pub fn proves(&self, chain: &ChainId) -> bool {
+        match self {
+            Self::Current => true,
+            Self::Unverified { except } => except.contains(chain),
+            Self::Lost | Self::RolledBack(_) => false,
+        }
+    }
+}
+
+impl fmt::Display for Rollback {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Recorded => f.write_str(
+                "a start or a command has found that it was put back, or that a copy of this home \
+                 has run, and the others have not answered since",
+            ),
+            Self::Contradicted(why) => why.fmt(f),
+            Self::Watermarks(chains) => {
+                let chains: Vec<&str> = chains.keys().map(ChainId::as_str).collect();
+                write!(f, "stale watermarks: {}", chains.join(", "))
+            }
+        }
+    }
+}

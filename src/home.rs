@@ -6,13 +6,13 @@ mod certificates;
 mod directory;
 mod history_files;
 mod incarnation_store;
-mod key_shares;
 mod keys_secret;
 mod load;
 mod lost_writes;
 mod member_list;
 mod noise_identity;
 mod start_count;
+mod stored_shares;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
 pub use approval::{Approval, Validators, read_approval, write_approval};
@@ -28,10 +28,6 @@ pub use incarnation_store::{
     put_incarnation, put_lost, put_made_anew, put_owner, put_proven_in, put_refuted, put_trusted,
     put_unproven, read_incarnations,
 };
-pub use key_shares::{
-    KeyShares, KnownShares, PresentShares, RunningHome, StoredShares, generation_of,
-    lowest_of_first_share,
-};
 pub use keys_secret::{open_keys, read_keys_secret};
 pub use load::{
     KnownMembers, LoadError, Loaded, LoadedChain, LoadedKey, LoadedService, LoadedServiceKey,
@@ -39,9 +35,11 @@ pub use load::{
     known_members, load, load_with, take_state,
 };
 pub use lost_writes::{note_lost_writes, noted_lost_writes};
-use member_list::write_member_list;
 pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
 pub use start_count::StartCount;
+pub use stored_shares::{
+    KnownShares, StoredShares, generation_of, known_shares, lowest_of_first_share,
+};

@@ -27,6 +27,7 @@ mod event;
 mod explainer;
 mod incarnation_keeper;
 mod kept_history;
+mod key_shares;
 mod key_threads;
 mod listen;
 mod lone_disk;

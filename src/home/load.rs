@@ -25,7 +25,7 @@ use crate::watermark::{
     BootId, BootRecord, Fault, Opened, ReadFile, Record, Repair, WatermarkFile,
 };
 
-use super::key_shares::known_shares;
+use super::stored_shares::known_shares;
 use super::{
     BootRecordPlaces, Home, HomeLock, KnownShares, StoredIncarnations, StoredShares, check_owner,
     noise_identity, open_keys, put_made_anew, put_unproven, read_certificate_key,

@@ -79,7 +79,18 @@ impl MemberChange {
         Ok((next.members() != list.members()).then_some(next))
     }
 
-    pub(super) fn next_list(
+    /// Writes the next edition of the list in a home whose cosigner is running. Returns the list
+    /// with the addresses that this member uses.
+    pub fn write(&self, home: &Home, keystore: &Keystore) -> Result<Cluster, String> {
+        let cluster = home.cluster().map_err(text)?;
+        let settings = home.settings(&Overrides::default()).map_err(text)?;
+        let node = settings.node.as_ref().ok_or("this node signs alone")?;
+        let next = self.next_list(home, &cluster, node)?;
+        write_member_list(home, keystore, &cluster, &next).map_err(text)?;
+        Ok(next.used)
+    }
+
+    fn next_list(
         &self,
         home: &Home,
         list: &Cluster,
@@ -110,10 +121,10 @@ impl MemberChange {
     }
 }
 
-pub(super) struct NextList {
+struct NextList {
     list: Cluster,
     /// The same with the addresses of the settings, as the next start would use it.
-    pub(super) used: Cluster,
+    used: Cluster,
     certificates: Certificates,
 }
 
@@ -161,7 +172,7 @@ fn text(why: impl std::fmt::Display) -> String {
 }
 
 /// Writes another edition of the list, to which `keys/` is sealed then. Whenever the process dies, the two fit together.
-pub(super) fn write_member_list(
+fn write_member_list(
     home: &Home,
     keystore: &Keystore,
     present: &Cluster,

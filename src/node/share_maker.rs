@@ -15,14 +15,13 @@ use super::chains::KeyFacts;
 use super::clock::wall;
 use super::control_socket::line::{ControlReply, ControlRequest, MadeShares};
 use super::event::{EngineStatus, Event};
+use super::key_shares::{KeyShares, PresentShares, RunningHome};
 use super::share_calls::{self, OtherMembers, STOPPING};
 use super::unserved_key::unserved_key;
 use crate::custody::{
     Adoption, Brought, Bytes, CustodyError, Generation, Local, Member, Past, Vault, Wish,
 };
-use crate::home::{
-    HeldGeneration, KeyShares, KnownShares, MemberChange, PresentShares, RunningHome, generation_of,
-};
+use crate::home::{HeldGeneration, KnownShares, MemberChange, generation_of};
 use crate::key_share::KeyShare;
 use crate::protocol::KnownSigners;
 use crate::signing::{ChainKey, ChainKeyError, Input, UnservedKey};

@@ -31,6 +31,7 @@ use super::event::{Event, RaftCommand};
 use super::explainer::{Explainer, Memory, Questions};
 use super::incarnation_keeper::{Keeper, Keeping, sign_incarnation};
 use super::kept_history::KeptHistory;
+use super::key_shares::RunningHome;
 use super::lone_disk::leave_out;
 use super::member_keeper::MemberKeeper;
 use super::observer::Observer;
@@ -52,7 +53,7 @@ use crate::frost::HedgeSecret;
 use crate::history::History;
 use crate::home::{
     BootRecordPlaces, Home, IncarnationStore, Loaded, LoadedChain, LoadedService, Membership,
-    RunningHome, StoredShares, read_histories,
+    StoredShares, read_histories,
 };
 use crate::ops::{self, RequestStats, VERSION};
 use crate::peer::{RaftChannels, Setup};

@@ -195,7 +195,7 @@ const PROGRAM: [Module; 22] = [
     },
     Module {
         name: "home",
-        holds: "a home: its paths, modes and lock; opening all of it; its shares while they are renewed",
+        holds: "a home: its paths, modes and lock; opening all of it",
         uses: &["store", "keystore", "protocol", "custody", "backend", "service", "config"],
     },
     Module {
@@ -203,6 +203,7 @@ const PROGRAM: [Module; 22] = [
         holds: "joins sockets, files, clocks and threads; decides nothing about signing",
         uses: &[
             "store",
+            "keystore",
             "raft",
             "protocol",
             "peer",

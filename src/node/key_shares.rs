@@ -1,18 +1,20 @@
 //! The shares of a home whose node runs: `keys/` has all generations, and `cluster.toml` says which of them is in
 //! force. So one file decides, and it is always written last.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fmt::Display;
 
-use super::{Home, MemberChange, write_member_list};
 use crate::config::{
     KeySource, NewChain, Overrides, Settings, render_cluster, shared_settings,
     with_shared_settings, with_tables,
 };
 use crate::custody::Generation;
 use crate::fs::{read_text, replace, sync};
+use crate::home::{
+    Home, KnownShares, MemberChange, generation_of, known_shares, lowest_of_first_share,
+};
 use crate::key_share::KeyShare;
-use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, KeystoreError, StoredKeys};
+use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
 use crate::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, always_meet,
 };
@@ -22,59 +24,28 @@ use crate::watermark::{
 };
 
 /// The shares of a chain's key: that in force, its place in the member list, and all generations where there are several.
-pub struct PresentShares {
+pub(super) struct PresentShares {
     /// What all members know of the key.
-    pub listed: ClusterKey,
-    pub held: HeldShare,
+    pub(super) listed: ClusterKey,
+    pub(super) held: HeldShare,
     /// All generations that are held, if the key is being renewed.
-    pub generations: Vec<HeldGeneration>,
+    pub(super) generations: Vec<HeldGeneration>,
     /// Who had shares before a change of which this member does not know yet all that was signed.
-    pub unsettled: Option<BTreeSet<MemberId>>,
-}
-
-/// What is held of a key, without its secrets.
-#[derive(Clone, Debug, Default)]
-pub struct KnownShares {
-    pub held: BTreeMap<Generation, ClusterKey>,
-    /// Who had shares before a change of which this member does not know yet all that was signed.
-    pub unsettled: Option<BTreeSet<MemberId>>,
-}
-
-pub fn generation_of(cluster: &Cluster, chain: &ChainId) -> Option<Generation> {
-    let key = cluster.keys().get(chain).filter(|key| key.threshold.is_some())?;
-    Some(Generation { number: key.generation, setup: cluster.key_hash(chain)? })
-}
-
-/// I1: a key that is split for other members than at first may have been whole here, for those before. That is over, also if older
-/// settings come back: a whole key has the generation 0.
-pub fn lowest_of_first_share(list: &Cluster, key: &ClusterKey) -> u32 {
-    u32::from(list.name().is_some() && key.threshold.is_some())
+    pub(super) unsettled: Option<BTreeSet<MemberId>>,
 }
 
 const LATER: &str = "later shares are in force by now";
 
-/// What a node keeps of its open `keys/`.
-#[derive(Debug, Default)]
-pub struct StoredShares {
-    /// All generations of shares of a key, where there are several: it is being renewed.
-    pub generations: BTreeMap<ChainId, Vec<HeldGeneration>>,
-    /// Keys of which this member may not know all that was signed before a change, with those that had shares of them.
-    pub unsettled: BTreeMap<ChainId, BTreeSet<MemberId>>,
-    /// The keys of the member list whose chains are not in the settings.
-    pub unserved: BTreeMap<ChainId, KnownShares>,
-    pub cipher: KeysCipher,
-}
-
 /// A home whose node runs, and what opens its `keys/` again.
 #[derive(Clone, Debug)]
-pub struct RunningHome {
-    pub home: Home,
-    pub cipher: KeysCipher,
+pub(super) struct RunningHome {
+    pub(super) home: Home,
+    pub(super) cipher: KeysCipher,
 }
 
 /// The open shares of a home. Only one can be open at a time, and its functions block. An error is a sentence that says
 /// what is wrong.
-pub struct KeyShares<'h> {
+pub(super) struct KeyShares<'h> {
     home: &'h Home,
     keystore: Keystore,
 }
@@ -82,31 +53,31 @@ pub struct KeyShares<'h> {
 impl RunningHome {
     /// Opens its shares.
     /// Fails if another process or thread has them open, or they cannot be read.
-    pub fn open(&self) -> Result<KeyShares<'_>, String> {
+    pub(super) fn open(&self) -> Result<KeyShares<'_>, String> {
         let stored = StoredKeys::open(&self.home.keys()).map_err(text)?;
         let keystore = stored.read_again(&self.cipher).map_err(text)?;
         Ok(KeyShares { home: &self.home, keystore })
     }
 
     /// What was signed with a chain's key, as its file has it; `None` without one.
-    pub fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, String> {
+    pub(super) fn watermark(&self, chain: &ChainId) -> Result<Option<Stored>, String> {
         let cluster = self.home.cluster().map_err(text)?;
         cluster.keys().get(chain).map_or(Ok(None), |key| self.watermark_of(key))
     }
 
     /// The same of a key that need not be in the member list.
-    pub fn watermark_of(&self, key: &ClusterKey) -> Result<Option<Stored>, String> {
+    pub(super) fn watermark_of(&self, key: &ClusterKey) -> Result<Option<Stored>, String> {
         recorded(&self.home, &key.chain, &key.public_key.id())
     }
 
     /// What others that are new to a chain may take over from this member's settings of it.
-    pub fn settings_of(&self, chain: &ChainId) -> Result<String, String> {
+    pub(super) fn settings_of(&self, chain: &ChainId) -> Result<String, String> {
         let path = self.home.cosigner_toml();
         shared_settings(&read_text(&path).map_err(text)?, &path, chain).map_err(text)
     }
 
     /// Takes that over for a chain that was added to `cosigner.toml` with its first share.
-    pub fn take_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), String> {
+    pub(super) fn take_settings_of(&self, chain: &ChainId, lines: &str) -> Result<(), String> {
         let path = self.home.cosigner_toml();
         let present = read_text(&path).map_err(text)?;
         match with_shared_settings(&present, &path, chain, lines).map_err(text)? {
@@ -116,7 +87,7 @@ impl RunningHome {
     }
 
     /// Makes a watermark durable: what has been read may not be on the disk yet.
-    pub fn sync_watermark(&self, chain: &ChainId, key: &KeyId) -> Result<(), String> {
+    pub(super) fn sync_watermark(&self, chain: &ChainId, key: &KeyId) -> Result<(), String> {
         sync(&self.home.watermarks().join(file_name(chain, key))).map_err(text)
     }
 }
@@ -124,16 +95,16 @@ impl RunningHome {
 impl KeyShares<'_> {
     /// Overwrites what was removed, which could still be read from the disk.
     /// Fails if the disk refuses. The shares are whole then.
-    pub fn purge(self) -> Result<(), String> {
+    pub(super) fn purge(self) -> Result<(), String> {
         self.keystore.purge().map_err(text)
     }
 
-    pub fn known(&self, cluster: &Cluster, chain: &ChainId) -> Result<KnownShares, String> {
+    pub(super) fn known(&self, cluster: &Cluster, chain: &ChainId) -> Result<KnownShares, String> {
         known_shares(&self.keystore, cluster, chain).map_err(text)
     }
 
     /// The shares of a chain's key; `None` if other members have it.
-    pub fn present(&self, chain: &ChainId) -> Result<Option<PresentShares>, String> {
+    pub(super) fn present(&self, chain: &ChainId) -> Result<Option<PresentShares>, String> {
         let cluster = self.home.cluster().map_err(text)?;
         let listed = cluster.keys().get(chain);
         if listed.is_some_and(|key| !self.is_holder(key)) {
@@ -148,7 +119,7 @@ impl KeyShares<'_> {
     }
 
     /// The share with this public half, in force or not.
-    pub fn share(&self, chain: &ChainId, public: &[u8]) -> Result<Option<KeyShare>, String> {
+    pub(super) fn share(&self, chain: &ChainId, public: &[u8]) -> Result<Option<KeyShare>, String> {
         let Some(PresentShares { held, generations, .. }) = self.present(chain)? else {
             return Ok(None);
         };
@@ -159,7 +130,7 @@ impl KeyShares<'_> {
 
     /// Stores a share of one more generation beside the others. Of a key that is new here, the watermark comes first, and is
     /// at least `first`.
-    pub fn hold(
+    pub(super) fn hold(
         &self,
         key: ClusterKey,
         share: &KeyShare,
@@ -193,7 +164,7 @@ impl KeyShares<'_> {
 
     /// Puts a whole key into the member list, after its watermark, and then its `tables` into `cosigner.toml`. Returns why these could not
     /// be written.
-    pub fn list_whole(
+    pub(super) fn list_whole(
         &self,
         key: ClusterKey,
         first: &Record,
@@ -253,7 +224,7 @@ impl KeyShares<'_> {
     /// Puts a generation in force, with this edition of the member list. A chain that is new here gets its place at the end
     /// of `cosigner.toml`, if this member has a share. Returns why that could not be written.
     /// Fails if nothing has changed.
-    pub fn put_in_force(
+    pub(super) fn put_in_force(
         &self,
         key: ClusterKey,
         generation: Generation,
@@ -299,7 +270,11 @@ impl KeyShares<'_> {
 
     /// Wipes the shares of all generations before the one in force, which must be this one.
     /// Fails if another one is in force by now, or the disk refuses.
-    pub fn forget_former(&self, chain: &ChainId, generation: Generation) -> Result<(), String> {
+    pub(super) fn forget_former(
+        &self,
+        chain: &ChainId,
+        generation: Generation,
+    ) -> Result<(), String> {
         let cluster = self.home.cluster().map_err(text)?;
         if generation_of(&cluster, chain) != Some(generation) {
             return Err(LATER.to_owned());
@@ -312,13 +287,8 @@ impl KeyShares<'_> {
 
     /// Members join or leave: writes the next edition of the list, and seals the shares to it. Returns the list with the
     /// addresses that this member uses.
-    pub fn change_members(&self, change: &MemberChange) -> Result<Cluster, String> {
-        let cluster = self.home.cluster().map_err(text)?;
-        let settings = self.home.settings(&Overrides::default()).map_err(text)?;
-        let node = settings.node.as_ref().ok_or("this node signs alone")?;
-        let next = change.next_list(self.home, &cluster, node)?;
-        write_member_list(self.home, &self.keystore, &cluster, &next).map_err(text)?;
-        Ok(next.used)
+    pub(super) fn change_members(&self, change: &MemberChange) -> Result<Cluster, String> {
+        change.write(self.home, &self.keystore)
     }
 
     fn is_holder(&self, key: &ClusterKey) -> bool {
@@ -326,7 +296,7 @@ impl KeyShares<'_> {
     }
 
     /// Takes over the records of others of a key whose chain no process serves.
-    pub fn take_over(
+    pub(super) fn take_over(
         &self,
         chain: &ChainId,
         records: &[Record],
@@ -348,7 +318,7 @@ impl KeyShares<'_> {
     }
 
     /// This member knows all that was signed with shares that other members had.
-    pub fn settle(&self, chain: &ChainId) -> Result<(), String> {
+    pub(super) fn settle(&self, chain: &ChainId) -> Result<(), String> {
         self.keystore.set_unsettled(chain, None).map_err(text)
     }
 
@@ -414,27 +384,6 @@ impl KeyShares<'_> {
         Settings::parse(&all, &path, self.home.root()).map_err(text)?;
         replace(&path, all.as_bytes()).map_err(text)
     }
-}
-
-pub(super) fn known_shares(
-    keystore: &Keystore,
-    cluster: &Cluster,
-    chain: &ChainId,
-) -> Result<KnownShares, KeystoreError> {
-    let unsettled = keystore.unsettled(chain)?;
-    let named =
-        |it: HeldGeneration| (Generation { number: it.key.generation, setup: it.setup }, it.key);
-    let all = keystore.generations(cluster, chain)?;
-    let mut held: BTreeMap<Generation, ClusterKey> = all.into_iter().map(named).collect();
-    let listed = cluster.keys().get(chain);
-    let listed = listed.filter(|key| key.verifying_shares.contains_key(&keystore.me()));
-    match keystore.keys(cluster, [chain]) {
-        Ok(_) => held.extend(generation_of(cluster, chain).zip(listed.cloned())),
-        // A share that is lost, or from before.
-        Err(KeystoreError::Unfit(_)) => {}
-        Err(why) => return Err(why),
-    }
-    Ok(KnownShares { held, unsettled })
 }
 
 fn recorded(home: &Home, chain: &ChainId, key: &KeyId) -> Result<Option<Stored>, String> {

@@ -1,22 +1,18 @@
 //! A home: its paths, modes and lock, and everything in it opened and checked as a whole.
 
 mod approval;
-mod boot_record_places;
 mod certificates;
 mod directory;
 mod history_files;
 mod incarnation_store;
 mod keys_secret;
 mod load;
-mod lost_writes;
 mod member_list;
 mod noise_identity;
-mod start_count;
 mod stored_shares;
 
 pub use crate::keystore::{HeldGeneration, KeysCipher};
 pub use approval::{Approval, Validators, read_approval, write_approval};
-pub use boot_record_places::{BootRecordPlaces, note_boot_record};
 pub use certificates::{
     CertificateKeyError, create_next_certificate, read_certificate_key, read_certificates,
     render_certificates, use_next_certificate, write_certificates,
@@ -34,12 +30,10 @@ pub use load::{
     LoadedWatermark, Membership, TakenState, check_beside, consensus_keys, identity_of,
     known_members, load, load_with, take_state,
 };
-pub use lost_writes::{note_lost_writes, noted_lost_writes};
 pub use member_list::{
     MemberChange, NewMember, change_member_list, list_without_key, without_ended_whole_keys,
 };
 pub use noise_identity::{NoiseIdentityError, create_noise_identity, read_noise_identity};
-pub use start_count::StartCount;
 pub use stored_shares::{
     KnownShares, StoredShares, generation_of, known_shares, lowest_of_first_share,
 };

@@ -14,7 +14,8 @@
 
 // They panic where nobody reads any more, and wait for whoever reads slowly.
 #![cfg_attr(not(test), warn(clippy::print_stdout, clippy::print_stderr))]
-// Only `watermark::transition` may change the state of a key; see clippy.toml.
+// Only `watermark::transition` changes the state of a key, and only `rollback` opens a watermark for
+// writing; see clippy.toml.
 #![cfg_attr(not(test), deny(clippy::disallowed_methods))]
 
 pub mod privval;
@@ -56,6 +57,8 @@ pub mod peer;
 pub mod protocol;
 #[doc(hidden)]
 pub mod raft;
+#[doc(hidden)]
+pub mod rollback;
 #[doc(hidden)]
 pub mod service;
 #[doc(hidden)]

@@ -12,7 +12,6 @@
 mod background;
 mod begin_keeper;
 mod block_check;
-mod boot_record_writer;
 mod certificate_keeper;
 mod chains;
 mod change_keeper;
@@ -30,9 +29,6 @@ mod kept_history;
 mod key_shares;
 mod key_threads;
 mod listen;
-mod lone_disk;
-mod lost_writes;
-mod member_disk;
 mod member_keeper;
 mod observer;
 mod present;
@@ -45,12 +41,10 @@ mod share_maker;
 mod signals;
 mod signing_thread;
 mod start;
-mod startup_check;
 mod status_source;
 mod steps;
 mod systemd;
 mod unserved_key;
-mod watermark_files;
 mod writers;
 
 pub use begin_keeper::{BeginRequest, Beginning, Withdrawal};
@@ -62,12 +56,6 @@ pub use control_socket::{
     ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, Shard, ask_node,
 };
 pub use error::NodeError;
-pub use kept_history::history_of;
-pub use lone_disk::{
-    above_lone_writes, check_disk_of, check_lone_disk, has_started_alone, is_written_in_this_boot,
-    leave_out_all, note_older_disk, record_lone_disk, renew_lone_disk,
-};
-pub use member_disk::{MemberDisk, keep_proof, member_disk, note_older_member, vouch_for_disk};
 pub use reload::{Origin, Reload};
 pub use signals::survive_hangup;
 pub use start::run;

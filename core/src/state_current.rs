@@ -1,10 +1,11 @@
 //! Whether a disk is current (I8). A restored snapshot or a cloned disk looks like an ordinary restart, so every process must earn
 //! the receipt [`StateCurrent`] anew. Three decisions give it, each a function of values that others have read:
 //!
-//! 1. [`StateCurrent::alone`]: a node alone, if nothing on its machine contradicts its disk.
+//! 1. [`StandaloneDisk::start`]: a standalone signer, if nothing on its machine contradicts its disk.
 //! 2. [`DiskAtStart::start`]: a member, if the boot record of this boot proves its disk.
 //! 3. [`Adoption::complete`]: a member that has heard enough others, and has written down what they know.
 
+mod standalone;
 mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -13,6 +14,7 @@ use crate::key::ChainKey;
 use crate::types::{ChainId, KeyId, MemberId, Threshold};
 use crate::watermark::{BootId, BootRecordContent, Tag, Unproven, Watermarked, file_name};
 
+pub use standalone::{StandaloneDisk, WriteCounts};
 pub use verdict::{Rollback, Verdict};
 
 /// The name of a member's incarnation records among the files of a boot record.

@@ -14,8 +14,9 @@ use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedService, LoadedWatermark, Membership,
     check_beside, load,
 };
-use crate::node::{NodeError, check_disk_of};
+use crate::node::NodeError;
 use crate::privval::Version;
+use crate::rollback::check_disk_of;
 use crate::service::{Identity, KeyFacts};
 use crate::types::ChainId;
 use crate::watermark::{KeyState, Record, peek};

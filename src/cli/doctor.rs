@@ -16,11 +16,10 @@ use crate::doctor::{
     reach_members,
 };
 use crate::home::{
-    BootRecordPlaces, Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, check_beside,
-    load,
+    Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, check_beside, load,
 };
-use crate::node::check_disk_of;
 use crate::ops::{Status, VERSION};
+use crate::rollback::{BootRecordPlaces, check_disk_of};
 
 const HOME: &str = "home";
 const KEY: &str = "key";

@@ -11,6 +11,7 @@ use crate::config::ConfigError;
 use crate::home::{LoadError, NoiseIdentityError};
 use crate::keystore::KeystoreError;
 use crate::node::NodeError;
+use crate::rollback::RollbackError;
 use crate::service;
 use crate::store::StoreError;
 use crate::watermark::{Fault, FileError, Refusal};
@@ -123,6 +124,16 @@ impl From<Refusal> for Failure {
 impl From<StoreError> for Failure {
     fn from(error: StoreError) -> Self {
         Self::failed(error)
+    }
+}
+
+impl From<RollbackError> for Failure {
+    fn from(error: RollbackError) -> Self {
+        match error {
+            RollbackError::Home(error) => error.into(),
+            error if error.is_refusal() => Self::refused(error),
+            error => Self::failed(error),
+        }
     }
 }
 

@@ -14,8 +14,9 @@ use super::{Failure, variables};
 use crate::config::{ConfigError, LogFormat, Settings};
 use crate::home::{Home, HomeError, LoadError, Loaded, load_with};
 use crate::keystore::remove_former;
-use crate::node::{self, Origin, leave_out_all, note_older_disk, survive_hangup};
+use crate::node::{self, Origin, survive_hangup};
 use crate::ops::{LogError, LogStyle, init_log};
+use crate::rollback::{leave_out_all, record_rollback};
 
 /// What is enough for all chains and cosigners, whoever else connects.
 const FEWEST_FILES: u64 = 512;
@@ -57,9 +58,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     // Whatever ends this start, and mends that: an older disk is refused after a reboot, too.
     let origin = Origin::read(home, args.overrides.overrides());
-    let mut origin = origin.inspect_err(|_| _ = note_older_disk(home))?;
+    let mut origin = origin.inspect_err(|_| _ = record_rollback(home))?;
     start(home, &mut origin).inspect_err(|failure| {
-        note_older_disk(home);
+        record_rollback(home);
         origin.go_back(&failure.message);
     })
 }

@@ -19,16 +19,11 @@ use super::Failure;
 use super::address::{chain_id, unknown_chain, which_chain};
 use crate::config::{ChainSettings, ConfigError, Overrides};
 use crate::home::{Home, LoadError, TakenState, consensus_keys, take_state};
-use crate::node::{
-    NodeError, above_lone_writes, check_lone_disk, note_older_disk, note_older_member,
-    renew_lone_disk,
-};
+use crate::rollback::{StoppedDisk, record_rollback};
 use crate::types::{ChainId, Height, Hrs, KeyId, PublicKey, Signature, UnixMillis, Verifier};
-use crate::watermark::{
-    self, Fault, FileError, KeyState, Mark, Record, Stored, WatermarkFile, is_floor, peek,
-};
+use crate::watermark::{self, Fault, FileError, KeyState, Mark, Record, Stored, is_floor, peek};
 
-pub(super) use export::{hand_over, is_current, signed_elsewhere};
+pub(super) use export::{hand_over, open_current, signed_elsewhere};
 pub(super) use import::{Program, read_state_file};
 pub(super) use state_path::check_chain;
 
@@ -94,7 +89,7 @@ pub(super) struct InitArgs {
 }
 
 pub(super) fn run(home: &Home, command: &StateCommand) -> Result<(), Failure> {
-    let is_older = note_older_disk(home);
+    let is_older = record_rollback(home);
     match command {
         StateCommand::Show(args) => show(home, args.json, is_older),
         StateCommand::Init(args) => init(home, args),
@@ -295,34 +290,16 @@ const HANDED_OVER: &str = "handed over to another signer: nothing is signed befo
 /// What comes after a command that has written a member's watermark.
 const ASKS_NEXT: &str = "The next start of this cosigner asks the others, as after a reboot: enough of them must be up then.\n";
 
-/// Writes a watermark. Afterwards nothing can tell whether this disk was current, so a member's next start asks the
-/// others; a node alone must not have gone back in time before, and remembers what was written as it does a signature (I8).
-fn writing<T>(
-    home: &Home,
-    taken: &TakenState,
-    write: impl FnOnce() -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    let is_alone = taken.state.is_none();
-    if is_alone {
-        check_lone_disk(&taken.keys, home)?;
-        // Also if this command is killed, no image from before it counts as current.
-        renew_lone_disk(&taken.keys, home)?;
-    }
-    before_writing(home, taken)?;
-    let written = write()?;
-    if is_alone {
-        renew_lone_disk(&taken.keys, home)?;
-    }
-    Ok(written)
-}
-
-/// [`TakenState::before_writing`], after it is noted that a member's disk has gone back. Says what that could not reach.
-pub(super) fn before_writing(home: &Home, taken: &TakenState) -> Result<(), Failure> {
-    if taken.misses_boot_record() {
+/// Opens the disk for a command that writes to it, and warns if a boot record is out of its reach.
+pub(super) fn open_disk<'t>(
+    home: &'t Home,
+    taken: &'t TakenState,
+) -> Result<StoppedDisk<'t>, Failure> {
+    let disk = StoppedDisk::open(home, taken)?;
+    if disk.misses_boot_record() {
         crate::cli::note(format_args!("{WITNESS_IS_ELSEWHERE}"));
     }
-    note_older_member(home, taken)?;
-    Ok(taken.before_writing()?)
+    Ok(disk)
 }
 
 const WITNESS_IS_ELSEWHERE: &str = "cosigner: the witness that the last start of this cosigner had is not here. If it runs in a container that \
@@ -336,25 +313,14 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
         Some(height) => Record::floor(height, now()),
         None => Record::never_signed(now()),
     };
-    if let (None, Err(why @ NodeError::Running(_))) =
-        (&taken.state, check_lone_disk(&taken.keys, home))
-    {
-        return Err(why.into());
-    }
+    let disk = open_disk(home, &taken)?;
     // An existing watermark has a refusal of its own.
     if peek(&home.watermarks(), chain, &key.id())
         .is_err_and(|it| matches!(it.fault, Fault::Missing))
     {
         remembered::check_written(home, &taken, (chain, &key.id()), record.hrs())?;
     }
-    before_writing(home, &taken)?;
-    taken.before_making()?;
-    // A height counts for all that this boot has seen of a lost file; "never signed" does not.
-    let after = match args.height {
-        Some(_) if taken.state.is_none() => above_lone_writes(home, chain, &key.id()),
-        _ => 0,
-    };
-    WatermarkFile::create_after(&home.watermarks(), chain, &key.id(), &record, after)?;
+    disk.init(chain, &key.id(), &record)?;
     // This is how a standalone signer gets a chain that was added to its settings by hand.
     super::network::warn_of_limits(chain);
     super::warn(&super::network::setting_warnings(&taken.settings.chains));

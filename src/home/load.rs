@@ -17,19 +17,16 @@ use crate::backend::{Backends, KeyFault, OpenError, Source, WholeKey};
 use crate::keystore::{HeldShare, Keystore};
 use crate::privval::noise;
 use crate::protocol::{Certificates, Identity};
-use crate::store::{Batch, Store};
+use crate::store::Store;
 use crate::types::{
     CertificatePin, ChainId, Cluster, Member, MemberId, PublicKey, SetupHash, Threshold,
 };
-use crate::watermark::{
-    BootId, BootRecord, Fault, Opened, ReadFile, Record, Repair, WatermarkFile,
-};
+use crate::watermark::{Fault, Opened, ReadFile, Record, Repair, WatermarkFile};
 
 use super::stored_shares::known_shares;
 use super::{
-    BootRecordPlaces, Home, HomeLock, KnownShares, StoredIncarnations, StoredShares, check_owner,
-    noise_identity, open_keys, put_made_anew, put_unproven, read_certificate_key,
-    read_certificates, read_incarnations,
+    Home, HomeLock, KnownShares, StoredIncarnations, StoredShares, check_owner, noise_identity,
+    open_keys, read_certificate_key, read_certificates, read_incarnations,
 };
 use crate::config::{
     ChainSettings, ConfigError, KeySource, NodeSettings, Overrides, Settings, share_alone,
@@ -212,7 +209,6 @@ pub fn known_members(home: &Home) -> Result<Option<KnownMembers>, LoadError> {
 
 /// What `state` commands work on: a home that no process uses.
 pub struct TakenState {
-    home: Home,
     /// What `cosigner.toml` says.
     pub settings: Settings,
     /// The validator's public key of each chain of the home.
@@ -221,43 +217,10 @@ pub struct TakenState {
     pub state: Option<Store>,
     /// What a member's state says of its incarnations.
     pub incarnations: Option<StoredIncarnations>,
-    /// Which boot record a member's starts write, and where it may lie.
-    pub boot_record: Option<(CertificatePin, BootRecordPlaces)>,
+    /// A member's certificate in the member list, which names its boot record.
+    pub name: Option<CertificatePin>,
     /// Keeps other processes out. Last, so that it is dropped last.
     pub lock: HomeLock,
-}
-
-impl TakenState {
-    /// To be called before a watermark is written: the next start asks the other cosigners (I8), also from a disk that
-    /// was put back to before this.
-    pub fn before_writing(&self) -> Result<(), LoadError> {
-        if let Some((pin, places)) = &self.boot_record {
-            // One that cannot be opened proves nothing, or another process' disk.
-            let boot_records = places.all().filter_map(|dir| BootRecord::open(dir, &pin.0).ok());
-            boot_records.into_iter().try_for_each(|boot_record| boot_record.disown())?;
-        }
-        self.commit(put_unproven(Batch::new()))
-    }
-
-    /// Whether this boot has proven the disk by a witness that this command does not find, as in a container without that
-    /// directory. What [`Self::before_writing`] could not disown goes on proving an older copy of the disk.
-    pub fn misses_boot_record(&self) -> bool {
-        let Some((pin, places)) = &self.boot_record else { return false };
-        let proven_in = self.incarnations.as_ref().and_then(|known| known.proven_in);
-        let is_here = |dir| BootRecord::open(dir, &pin.0).is_ok_and(|it| it.is_of_this_boot());
-        proven_in.is_some() && proven_in == BootId::present().ok() && !places.all().any(is_here)
-    }
-
-    /// To be called before a watermark is made by the operator's word: `disk_is_never_restored` says nothing of that.
-    pub fn before_making(&self) -> Result<(), LoadError> {
-        self.commit(put_made_anew(Batch::new()))
-    }
-
-    fn commit(&self, batch: Batch) -> Result<(), LoadError> {
-        let Some(state) = &self.state else { return Ok(()) };
-        let failed = |source| LoadError::State { path: self.home.state_db(), source };
-        state.commit_blocking(batch).map_err(failed)
-    }
 }
 
 /// Takes a home's state for this process and checks, without opening the shares, that it is this
@@ -266,20 +229,18 @@ pub fn take_state(home: &Home) -> Result<TakenState, LoadError> {
     let settings = home.settings(&Overrides::default())?;
     home.check_modes(settings.node.is_some())?;
     let lock = home.lock()?;
-    let (keys, opened, boot_record) = match &settings.node {
+    let (keys, opened, name) = match &settings.node {
         None => (lone_keys(home, &settings)?, None, None),
         Some(node) => {
             let cluster = member_list(home, &settings)?;
             let (_, certificates) = certificates(home, &cluster, node.id)?;
             let member = cluster.members().get(&node.id);
             let state = member.map(|member| open_state(home, member, &certificates));
-            let places = BootRecordPlaces::of(home, node.witness_dir.as_deref());
-            let boot_record = member.map(|member| (member.certificate, places));
-            (listed_keys(&cluster), state.transpose()?, boot_record)
+            (listed_keys(&cluster), state.transpose()?, member.map(|member| member.certificate))
         }
     };
     let (state, incarnations) = opened.unzip();
-    Ok(TakenState { home: home.clone(), settings, keys, state, incarnations, boot_record, lock })
+    Ok(TakenState { settings, keys, state, incarnations, name, lock })
 }
 
 /// Who a home says that it is, by its keys and its member list, without its state; `None` for a node alone.

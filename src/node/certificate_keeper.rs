@@ -73,9 +73,9 @@ impl CertificateKeeper {
 mod tests {
     use std::time::Duration;
 
-    use super::super::startup_check::tests::membership;
     use super::*;
     use crate::home::read_certificates;
+    use crate::rollback::membership;
     use crate::types::{CertificatePin, MemberId};
 
     #[tokio::test]

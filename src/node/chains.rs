@@ -1,26 +1,26 @@
 //! Prepares the loaded chains for signing: starts the threads of their keys and watermarks.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::block_check::BlockCheck;
-use super::clock::{now, wall};
+use super::clock::now;
 use super::error::NodeError;
 use super::event;
 use super::key_threads::KeyThread;
-use super::writers::{Held, Writer, WriterHandle};
+use super::writers::{Writer, WriterHandle};
 use crate::config::{Bech32Prefix, GiveUp, KeySource};
 use crate::history::{Event, History};
-use crate::home::{LoadedChain, LoadedKey, LoadedWatermark};
+use crate::home::{LoadedChain, LoadedKey};
 use crate::ops::SharedDurations;
 use crate::privval::{Dialect, VoteEncoding};
-use crate::signing::{ChainKey, ChainKeyError, Snapshot, Start, Starting, WholeKeyInfo};
+use crate::rollback::Watermarks;
+use crate::signing::{ChainKey, ChainKeyError, Snapshot, Starting, WholeKeyInfo};
 use crate::types::{ChainId, Cluster, Hrs, MemberId, PublicKey, Threshold};
-use crate::watermark::{FileError, ReadFile, Record, WatermarkFile, Watermarked, file_name};
+use crate::watermark::file_name;
 
 /// What `/status` and the validators' connections need to know about a chain's key.
 #[derive(Clone)]
@@ -59,24 +59,13 @@ pub(super) struct ChainParts {
     pub(super) keys: BTreeMap<ChainId, KeyThread>,
     pub(super) starting: Vec<(Starting, Option<Duration>)>,
     pub(super) history: History,
-    /// Whether this start asks the other members what was signed.
-    is_recovering: bool,
     /// A second handle to each writer, by the name of its file.
     pub(super) handles: BTreeMap<String, WriterHandle>,
 }
 
-/// I8: what is signed from now on must count as later than every copy of the file, or the boot record would prove such a copy.
-fn begin(
-    file: ReadFile,
-    may_be_older: bool,
-) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
-    if may_be_older { file.begin_after(wall()) } else { file.begin() }
-}
-
 impl ChainParts {
-    pub(super) fn new(history: History, start: &Start) -> Self {
-        let is_recovering = matches!(start, Start::StateRecovery(_));
-        Self { history, is_recovering, ..Self::default() }
+    pub(super) fn new(history: History) -> Self {
+        Self { history, ..Self::default() }
     }
 
     /// Starts the threads of a chain's watermark and whole key. `cluster` is `None` for a node alone.
@@ -86,24 +75,12 @@ impl ChainParts {
         cluster: Option<&Cluster>,
         chain: ChainId,
         loaded: LoadedChain,
-        watermarks: &Path,
+        watermarks: &Watermarks,
         events: &UnboundedSender<event::Event>,
     ) -> Result<(), NodeError> {
         let LoadedChain { settings, public_key, key, watermark } = loaded;
-        // A damaged or missing watermark gets its record from state recovery (I2): until then
-        // nothing is signed.
         let name = file_name(&chain, &public_key.id());
-        let (held, record, receipt) = match watermark {
-            LoadedWatermark::Whole(file) => {
-                let (file, record, receipt) = begin(file, cluster.is_none() || self.is_recovering)?;
-                (Held::Whole(Box::new(file)), Some(record), Some(receipt))
-            }
-            LoadedWatermark::Damaged { best, repair } => (Held::Damaged(repair), best, None),
-            LoadedWatermark::Absent => {
-                let (dir, chain, key) = (watermarks.to_owned(), chain.clone(), public_key.id());
-                (Held::Absent { dir, chain, key }, None, None)
-            }
-        };
+        let (file, record, receipt) = watermarks.open(&chain, public_key.id(), watermark)?;
         // A share stays with the engine. A whole key gets a thread, because its calls can block.
         let key = match key {
             LoadedKey::Share(share) => {
@@ -160,7 +137,7 @@ impl ChainParts {
         self.starting.push((starting, give_up_after));
         // Start the writer. The engine hands it each record before a share may leave (I3).
         let observe = observe(self.history.clone(), chain.clone(), writes);
-        let writer = Writer::start(chain.clone(), held, events.clone(), observe);
+        let writer = Writer::start(chain.clone(), file, events.clone(), observe);
         let writer = writer.map_err(NodeError::System)?;
         self.handles.insert(name, writer.handle());
         self.writers.insert(chain, writer);

@@ -1,16 +1,15 @@
 //! Why a node does not start, or stops by itself.
 
-use std::error::Error;
 use std::io;
 use std::net::SocketAddr;
 
-use super::lost_writes::LostWrites;
 use crate::frost::FrostError;
 use crate::peer::SetupError;
 use crate::raft::RaftError;
+use crate::rollback::{KeepError, RollbackError};
 use crate::signing::ChainKeyError;
 use crate::types::Incarnation;
-use crate::watermark::{BootRecordError, FileError};
+use crate::watermark::FileError;
 
 /// Why a node did not start, or stopped by itself.
 #[derive(Debug, thiserror::Error)]
@@ -25,27 +24,8 @@ pub enum NodeError {
     Raft(#[from] RaftError),
     #[error("the system gives no random numbers: {0}")]
     Random(#[from] getrandom::Error),
-    /// The disk of a node alone was put back to an earlier state since this machine booted.
-    #[error("{0}")]
-    DiskWentBack(LostWrites),
-    #[error(
-        "another process of this cosigner runs on this machine: {0}. This home is a copy of that one's, or both have \
-         the same key: stop that one for good first if this is the right one"
-    )]
-    Running(BootRecordError),
-    /// The boot record of a node alone belongs to another user, for instance because root has run a command.
-    #[error(
-        "{0}. It knows what was signed since this machine started, and this disk may have forgotten it: give that file to the \
-         user of this cosigner with `chown`, then start again"
-    )]
-    BootRecordOfAnotherUser(BootRecordError),
-    /// Another user has started this member in this boot, and has the directory of its boot record.
-    #[error(
-        "{}: another user has started this cosigner before, and its witness there would go on proving an older copy of this disk. Give \
-         that directory to the user of this cosigner with `chown -R`, or reboot the machine",
-        .0.display()
-    )]
-    StartedByAnotherUser(std::path::PathBuf),
+    #[error(transparent)]
+    Rollback(#[from] RollbackError),
     #[error(transparent)]
     Watermarks(#[from] FileError),
     #[error("cannot store the proof that this disk is current: {0}")]
@@ -78,18 +58,10 @@ impl NodeError {
     /// Whether the node refused for safety, for instance because of an old disk or another
     /// cluster's share.
     pub const fn is_refusal(&self) -> bool {
-        matches!(
-            self,
-            Self::Key(_)
-                | Self::Setup(_)
-                | Self::DiskWentBack(_)
-                | Self::Running(_)
-                | Self::BootRecordOfAnotherUser(_)
-                | Self::StartedByAnotherUser(_)
-                | Self::Watermarks(_)
-                | Self::Superseded { .. }
-        )
+        match self {
+            Self::Rollback(error) => error.is_refusal(),
+            Self::Key(_) | Self::Setup(_) | Self::Watermarks(_) | Self::Superseded { .. } => true,
+            _ => false,
+        }
     }
 }
-
-pub(super) type KeepError = Box<dyn Error + Send + Sync>;

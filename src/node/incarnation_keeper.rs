@@ -2,7 +2,6 @@
 //! of chains that are not in the settings, and the boot record.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 use std::sync::{Arc, mpsc};
 use std::thread::JoinHandle;
 
@@ -10,19 +9,15 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::oneshot;
 use tracing::error;
 
-use super::boot_record_writer::BootRecordWriter;
-use super::clock::wall;
-use super::error::{KeepError, NodeError};
+use super::error::NodeError;
 use super::event::Event;
-use super::startup_check::next_incarnation;
 use crate::home::IncarnationStore;
 use crate::peer::Setup;
 use crate::protocol::{Identity, SignedIncarnation};
+use crate::rollback::{BootRecordWriter, KeepError, Watermarks, next_incarnation};
 use crate::signing::{Input, Start};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId};
-use crate::watermark::{
-    self, Fault, FileError, Opened, Record, Tag, Transition, WatermarkFile, sequence_at, transition,
-};
+use crate::watermark::{Tag, Transition};
 
 /// What the engine asks this thread to store.
 pub(super) enum Task {
@@ -47,6 +42,7 @@ pub(super) struct Keeping {
     pub(super) setup: Arc<Setup>,
     pub(super) incarnation_store: IncarnationStore,
     pub(super) boot_record: BootRecordWriter,
+    pub(super) watermarks: Watermarks,
 }
 
 pub(super) struct Keeper {
@@ -173,7 +169,7 @@ impl Keeping {
         unconfigured_chains: Vec<(ChainId, KeyId, Transition)>,
     ) -> Result<(), KeepError> {
         for (chain, key, learnt) in unconfigured_chains {
-            adopt_unconfigured_chain(&self.boot_record.watermarks, &chain, &key, &learnt)?;
+            self.watermarks.store_learnt(&chain, &key, &learnt)?;
         }
         Ok(self.incarnation_store.record(incarnations)?)
     }
@@ -195,104 +191,4 @@ pub(super) fn sign_incarnation(
 ) -> Result<SignedIncarnation, KeepError> {
     SignedIncarnation::begin(identity, me, incarnation)
         .map_err(|why| format!("this member's identity cannot sign: {why}").into())
-}
-
-/// Writes the watermark that state recovery found for a chain that is not in the settings.
-fn adopt_unconfigured_chain(
-    dir: &Path,
-    chain: &ChainId,
-    key: &KeyId,
-    learnt: &Transition,
-) -> Result<(), KeepError> {
-    let next = |own: Option<&Record>, is_damaged| {
-        transition(own, watermark::Event::StoreUnserved { learnt, is_damaged }, wall())
-    };
-    match WatermarkFile::open_for_recovery(dir, chain, key) {
-        Ok(Opened::Whole(file)) => {
-            let (mut file, own, _) = file.begin_after(wall())?;
-            file.commit(&next(Some(&own), false)?)?;
-        }
-        Ok(Opened::Damaged { best, mend: repair }) => {
-            repair.commit(&next(best.as_ref(), true)?, sequence_at(wall()))?;
-        }
-        Err(FileError { fault: Fault::Missing, .. }) => {
-            WatermarkFile::create_after(dir, chain, key, learnt.record(), sequence_at(wall()))?;
-        }
-        Err(error) => return Err(error.into()),
-    }
-    Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use std::fs;
-
-    use super::*;
-    use crate::privval::{Fields, Vote, VoteKind};
-    use crate::types::{Height, Round, Threshold, Timestamp, UnixMillis};
-    use crate::watermark::{Elsewhere, Mark, Reports, SLOT_BYTES, file_name, peek};
-
-    fn at(height: i64) -> Record {
-        let vote = Vote {
-            kind: VoteKind::Prevote,
-            height: Height::new(height).unwrap(),
-            round: Round::new(0).unwrap(),
-            block_id: None,
-            timestamp: Timestamp::new(1, 0).unwrap(),
-        };
-        Record::at_mark(Mark::signed(Fields::Vote(vote)), UnixMillis(1))
-    }
-
-    /// A recovery in which no peer knows more than this record.
-    fn learnt(record: &Record) -> Transition {
-        let reports = Reports { told: &[], threshold: Threshold::new(2, 3).unwrap(), lowest: 0 };
-        transition(Some(record), watermark::Event::LearnUnserved(reports), UnixMillis(1)).unwrap()
-    }
-
-    #[test]
-    fn a_damaged_file_of_a_chain_in_no_settings_keeps_what_limits_it() {
-        let chain = ChainId::new("dormant-1").unwrap();
-        let key = KeyId::from_bytes([8; 32]);
-        let found = at(9).with_ceiling(Height::new(70).ok()).with_lowest(3);
-        for damage in [vec![], vec![0; SLOT_BYTES * 2]] {
-            let dir = tempfile::tempdir().unwrap();
-            WatermarkFile::create(dir.path(), &chain, &key, &at(5)).unwrap();
-            fs::write(dir.path().join(file_name(&chain, &key)), damage).unwrap();
-            adopt_unconfigured_chain(dir.path(), &chain, &key, &learnt(&found)).unwrap();
-            let record = peek(dir.path(), &chain, &key).unwrap().record;
-            assert_eq!((record.set_ceiling(), record.lowest()), (found.set_ceiling(), 3));
-            assert_eq!(record.elsewhere(), Some(Elsewhere::LeftOut));
-        }
-    }
-
-    #[test]
-    fn what_a_recovery_finds_never_lowers_a_file_of_a_chain_in_no_settings_be_it_missing_or_damaged()
-     {
-        let chain = ChainId::new("dormant-1").unwrap();
-        let key = KeyId::from_bytes([8; 32]);
-        for case in ["missing", "whole", "one slot damaged", "empty"] {
-            for (own, found) in [(5, 9), (9, 5), (9, 9)] {
-                let dir = tempfile::tempdir().unwrap();
-                let path = dir.path().join(file_name(&chain, &key));
-                if case != "missing" {
-                    WatermarkFile::create(dir.path(), &chain, &key, &at(own)).unwrap();
-                    let mut content = fs::read(&path).unwrap();
-                    assert_eq!(content.len(), SLOT_BYTES * 2);
-                    match case {
-                        "one slot damaged" => content[100] ^= 1,
-                        "empty" => content.clear(),
-                        _ => {}
-                    }
-                    fs::write(&path, content).unwrap();
-                }
-                adopt_unconfigured_chain(dir.path(), &chain, &key, &learnt(&at(found))).unwrap();
-                let own_can_be_read = case == "whole" || case == "one slot damaged";
-                let expected = if own_can_be_read { own.max(found) } else { found };
-                assert_eq!(
-                    peek(dir.path(), &chain, &key).unwrap().record.hrs(),
-                    at(expected).hrs()
-                );
-            }
-        }
-    }
 }

@@ -6,11 +6,8 @@ use tokio::task::{JoinHandle, spawn_blocking};
 use tokio::time::{interval, timeout};
 use tracing::debug;
 
-use super::clock::wall;
 use crate::history::History;
-use crate::home::{Home, read_histories, write_history};
-use crate::types::{ChainId, KeyId};
-use crate::watermark::{FileError, list};
+use crate::home::{Home, write_history};
 
 /// How often it is stored: a crash costs what happened since.
 const EVERY: Duration = Duration::from_secs(60);
@@ -46,15 +43,6 @@ impl KeptHistory {
         self.task.abort();
         let _ = timeout(LAST, store(self.history, self.home, true)).await;
     }
-}
-
-/// What earlier processes have stored of a key. Empty if the chain has had another key here: the history does not tell keys apart.
-pub fn history_of(home: &Home, chain: &ChainId, key: &KeyId) -> Result<History, FileError> {
-    let mut stored = list(&home.watermarks())?.into_iter().flatten();
-    Ok(match stored.any(|it| it.chain == *chain && it.key != *key) {
-        true => History::default(),
-        false => History::new([chain], wall(), &read_histories(home)),
-    })
 }
 
 async fn store(history: History, home: Home, is_complete: bool) {

@@ -15,13 +15,11 @@ use crate::home::{
 };
 use crate::key_share::KeyShare;
 use crate::keystore::{HeldGeneration, HeldShare, KeysCipher, Keystore, StoredKeys};
+use crate::rollback::Watermarks;
 use crate::types::{
     ChainId, Cluster, ClusterKey, KeyId, MemberId, Threshold, UnixMillis, always_meet,
 };
-use crate::watermark::{
-    Event, Fault, Record, Stored, Transition, WatermarkFile, file_name, peek, sequence_at,
-    transition,
-};
+use crate::watermark::{Event, Fault, Record, Stored, file_name, peek, transition};
 
 /// The shares of a chain's key: that in force, its place in the member list, and all generations where there are several.
 pub(super) struct PresentShares {
@@ -41,12 +39,14 @@ const LATER: &str = "later shares are in force by now";
 pub(super) struct RunningHome {
     pub(super) home: Home,
     pub(super) cipher: KeysCipher,
+    pub(super) watermarks: Watermarks,
 }
 
 /// The open shares of a home. Only one can be open at a time, and its functions block. An error is a sentence that says
 /// what is wrong.
 pub(super) struct KeyShares<'h> {
     home: &'h Home,
+    watermarks: &'h Watermarks,
     keystore: Keystore,
 }
 
@@ -56,7 +56,7 @@ impl RunningHome {
     pub(super) fn open(&self) -> Result<KeyShares<'_>, String> {
         let stored = StoredKeys::open(&self.home.keys()).map_err(text)?;
         let keystore = stored.read_again(&self.cipher).map_err(text)?;
-        Ok(KeyShares { home: &self.home, keystore })
+        Ok(KeyShares { home: &self.home, watermarks: &self.watermarks, keystore })
     }
 
     /// What was signed with a chain's key, as its file has it; `None` without one.
@@ -312,8 +312,8 @@ impl KeyShares<'_> {
         let event = Event::JoinHolders { records, threshold, lowest, has_share };
         let next = transition(own.as_ref(), event, now).map_err(text)?;
         match own {
-            Some(_) => self.write_watermark(chain, &key, &next),
-            None => self.create_watermark(chain, &key, next.record(), now),
+            Some(_) => self.watermarks.commit(chain, &key, &next).map_err(text),
+            None => self.watermarks.create(chain, &key, next.record()).map_err(text),
         }
     }
 
@@ -333,7 +333,7 @@ impl KeyShares<'_> {
         self.check_return(cluster, listed)?;
         let (chain, key) = (&listed.chain, listed.public_key.id());
         let Some(Stored { record: own, .. }) = recorded(self.home, chain, &key)? else {
-            return self.create_watermark(chain, &key, first, now);
+            return self.watermarks.create(chain, &key, first).map_err(text);
         };
         let event = Event::AddKey {
             first,
@@ -341,30 +341,11 @@ impl KeyShares<'_> {
             lowest: lowest_of_first_share(cluster, listed),
         };
         let next = transition(Some(&own), event, now).map_err(text)?;
-        if *next.record() == own { Ok(()) } else { self.write_watermark(chain, &key, &next) }
-    }
-
-    /// It counts its writes from now, so that the file of another member does not fit this one's boot record (I8).
-    fn create_watermark(
-        &self,
-        chain: &ChainId,
-        key: &KeyId,
-        record: &Record,
-        now: UnixMillis,
-    ) -> Result<(), String> {
-        WatermarkFile::create_after(&self.home.watermarks(), chain, key, record, sequence_at(now))
-            .map_err(text)
-    }
-
-    fn write_watermark(
-        &self,
-        chain: &ChainId,
-        key: &KeyId,
-        next: &Transition,
-    ) -> Result<(), String> {
-        let opened = WatermarkFile::open(&self.home.watermarks(), chain, key);
-        let (mut file, ..) = opened.map_err(text)?;
-        file.commit(next).map(drop).map_err(text)
+        if *next.record() == own {
+            Ok(())
+        } else {
+            self.watermarks.commit(chain, &key, &next).map_err(text)
+        }
     }
 
     fn serve_from_next_start(&self, chain: &ChainId, tables: Option<&str>) -> Result<(), String> {

@@ -16,7 +16,6 @@ use tracing::{error, info, warn};
 
 use super::background::{readmit_voters, serve_raft_commands, tell_leader};
 use super::begin_keeper::BeginKeeper;
-use super::boot_record_writer::BootRecordWriter;
 use super::certificate_keeper::CertificateKeeper;
 use super::chains::{ChainParts, KeyFacts};
 use super::change_keeper::{ChangeKeeper, Parts};
@@ -26,13 +25,12 @@ use super::control_socket::{ControlHandler, ControlSocket, DrainCalls, Keepers};
 use super::deferred_work::{DeferredWork, Newest};
 use super::drain::try_to_give_up_leadership;
 use super::engine_thread::{EngineThread, Threads};
-use super::error::{KeepError, NodeError};
+use super::error::NodeError;
 use super::event::{Event, RaftCommand};
 use super::explainer::{Explainer, Memory, Questions};
 use super::incarnation_keeper::{Keeper, Keeping, sign_incarnation};
 use super::kept_history::KeptHistory;
 use super::key_shares::RunningHome;
-use super::lone_disk::leave_out;
 use super::member_keeper::MemberKeeper;
 use super::observer::Observer;
 use super::raft_transport::Incoming;
@@ -43,28 +41,30 @@ use super::share_calls::OtherMembers;
 use super::share_maker::{HomeVault, ShareMaker, others_of};
 use super::signals::Signals;
 use super::signing_thread::{Dialling, EngineParts, Network, Signer, spawn_signing, stopped};
-use super::startup_check::{Found, disown_forgotten_boot_records, next_incarnation};
 use super::status_source::{Observed, StatusSource};
 use super::unserved_key::unserved_key;
-use super::watermark_files::{hand_over, to_hand_over};
 use super::{listen, present, systemd};
 use crate::config::{NodeSettings, Settings, ValidatorSettings};
 use crate::frost::HedgeSecret;
 use crate::history::History;
 use crate::home::{
-    BootRecordPlaces, Home, IncarnationStore, Loaded, LoadedChain, LoadedService, Membership,
-    StoredShares, read_histories,
+    Home, IncarnationStore, Loaded, LoadedChain, LoadedService, Membership, StoredShares,
+    read_histories,
 };
 use crate::ops::{self, RequestStats, VERSION};
 use crate::peer::{RaftChannels, Setup};
 use crate::privval::noise;
 use crate::protocol::{Hello, Identity, PROTOCOL};
 use crate::raft::{Raft, RaftError, Timing, raft_generation_of};
+use crate::rollback::{
+    BootRecordPlaces, BootRecordWriter, KeepError, MemberStart, OpenDisk, Watermarks,
+    next_incarnation, start_standalone,
+};
 use crate::signing::{Engine, EngineOptions, Input, KEEP_OPEN, Replica, Start, UnservedKey};
 use crate::store::Store;
 use crate::types::{ChainId, Cluster, Incarnation, KeyId, MemberId, UnixMillis};
 use crate::validator::Control;
-use crate::watermark::{BootRecord, Denial, Tag};
+use crate::watermark::{Denial, Tag};
 
 /// How long a node that stops waits for requests that are being signed.
 const FINISHING: Duration = Duration::from_secs(3);
@@ -121,38 +121,6 @@ fn open_ports(
     Ok((ops.map(|listener| (listener, settings.ops_hosts.clone())), service))
 }
 
-/// A process whose disk is known to be current keeps the last incarnation.
-fn begin_incarnation(
-    start: &Start,
-    own: Incarnation,
-    store: &mut IncarnationStore,
-) -> Result<Incarnation, NodeError> {
-    let Start::StateRecovery(must_ask) = start else { return Ok(own) };
-    // Each state recovery needs a new one, above all that this disk has recorded.
-    let next = next_incarnation(own.number.saturating_add(1))?;
-    let begun = match must_ask.is_operator_trusted() {
-        true => store.begin_operator_trusted(next),
-        false => store.begin(next),
-    };
-    begun.map_err(KeepError::from)?;
-    Ok(next)
-}
-
-/// Finds out whether the disk is current (I8), by the boot records in these places.
-fn look_at_disk(
-    home: &Home,
-    node: Option<&NodeSettings>,
-    membership: Option<&Membership>,
-    chains: &BTreeMap<ChainId, LoadedChain>,
-) -> Result<(BootRecordPlaces, Found), NodeError> {
-    let places = BootRecordPlaces::of(home, node.and_then(|node| node.witness_dir.as_deref()));
-    let found = Found::of(home, node, membership, &places, chains);
-    // The commands that a refusal names have to see the same witness.
-    let found = found.inspect_err(|_| places.note_first(home))?;
-    membership.map_or(Ok(()), |it| disown_forgotten_boot_records(&places, it))?;
-    Ok((places, found))
-}
-
 /// Waits for the signing engine, if it has stopped.
 fn end(signing: std::thread::JoinHandle<()>, has_stopped: bool) {
     if has_stopped && signing.join().is_err() {
@@ -192,30 +160,32 @@ impl Node {
         let (report, state_current) = oneshot::channel();
         let control = Control::new();
 
-        // This decides whether the incarnation stays or a new one begins.
-        let (places, found) =
-            look_at_disk(&home, settings.node.as_ref(), membership.as_ref(), &chains)?;
-        let unserved = found.unserved_files(membership.as_ref());
         let history = History::new(chains.keys(), wall(), &read_histories(&home));
-        let kept_history = KeptHistory::keep(&history, &home);
         let (memory, questions) = Memory::new(history.clone(), Handle::current());
-        let mut place = Place::of(membership, found, &raft, &memory)?;
-        place.leave_out(unserved, &home)?;
+        let mut place = match membership.zip(settings.node.as_ref()) {
+            Some((membership, node)) => {
+                Place::in_cluster(&home, node, membership, &chains, &raft, &memory)?
+            }
+            None => Place::alone(start_standalone(&home, &chains)?, &raft)?,
+        };
+        let kept_history = KeptHistory::keep(&history, &home);
         // Start the threads that block: watermark writers, whole keys, incarnations.
-        let (me, watermarks) = (place.options.me, home.watermarks());
-        let mut parts = ChainParts::new(history.clone(), &place.options.start);
+        let me = place.options.me;
+        let mut parts = ChainParts::new(history.clone());
         for (chain, loaded) in chains {
-            parts.add(me, place.listed().as_deref(), chain, loaded, &watermarks, &events)?;
+            parts.add(me, place.listed().as_deref(), chain, loaded, &place.watermarks, &events)?;
         }
         let explainer = place.explainer(memory);
         let keepers = place.keepers(&home, origin, &parts, &events, &control)?;
         let (cluster, network, raft_parts, incarnations) = AsMember::parts(place.member);
-        let boot_record =
-            BootRecordWriter::new(place.boot_record, place.beside, watermarks, parts.handles);
+        for (name, writer) in parts.handles {
+            place.boot_record.add_writer(name, move |slot| writer.prove(slot));
+        }
+        let (start, watermarks) = (place.options.start, place.watermarks);
         let (incarnations, boot_record) =
-            keep(incarnations, boot_record, &place.options.start, &events, report)?;
+            keep(incarnations, place.boot_record, watermarks, &start, &events, report)?;
         // Not before the boot record there is begun: a start that dies here finds both again.
-        places.note(&home);
+        place.boot_record_places.note(&home);
         // That of a node alone stays locked until this process ends.
         boot_record.map(|it| tokio::spawn(it.keep_in_place()));
         // Build the engine and the thread that carries out its effects.
@@ -403,9 +373,9 @@ impl Node {
 struct Place {
     /// All that follows from it; the chains are not started yet.
     options: EngineOptions,
-    boot_record: Option<BootRecord>,
-    /// Where the last start of a node alone had its own.
-    beside: Option<BootRecord>,
+    watermarks: Watermarks,
+    boot_record: BootRecordWriter,
+    boot_record_places: BootRecordPlaces,
     /// `None` for a node alone.
     member: Option<AsMember>,
 }
@@ -439,23 +409,6 @@ impl AsMember {
 }
 
 impl Place {
-    /// Chains that this node has the keys of, and does not serve.
-    fn leave_out(
-        &mut self,
-        unserved: BTreeSet<(ChainId, KeyId)>,
-        home: &Home,
-    ) -> Result<(), NodeError> {
-        let files = &mut self.options.unconfigured_chains;
-        if self.member.is_none() {
-            return leave_out(&unserved, home, files);
-        }
-        // I8: a process that dies after the mark must leave nothing that proves the disk from before it.
-        if to_hand_over(&unserved, files).next().is_some() {
-            self.boot_record.iter().try_for_each(BootRecord::disown).map_err(KeepError::from)?;
-        }
-        hand_over(&home.watermarks(), &unserved, files, &BTreeSet::new())
-    }
-
     fn listed(&self) -> Option<Arc<Cluster>> {
         self.member.as_ref().map(|member| member.cluster.borrow().clone())
     }
@@ -493,7 +446,11 @@ impl Place {
                 let _ = events.send(Event::Input(input));
             }
         }
-        let running = RunningHome { home: home.clone(), cipher: member.shares.cipher.clone() };
+        let running = RunningHome {
+            home: home.clone(),
+            cipher: member.shares.cipher.clone(),
+            watermarks: self.watermarks.clone(),
+        };
         let vault = HomeVault::new(running, me, parts.facts.clone(), events.clone());
         let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
         let begins =
@@ -525,44 +482,43 @@ impl Place {
         Explainer { me: self.options.me, memory, others }
     }
 
-    fn of(
-        membership: Option<Membership>,
-        found: Found,
+    fn in_cluster(
+        home: &Home,
+        node: &NodeSettings,
+        membership: Membership,
+        chains: &BTreeMap<ChainId, LoadedChain>,
         raft: &watch::Receiver<Option<Raft>>,
         memory: &Memory,
     ) -> Result<Self, NodeError> {
-        let Some(membership) = membership else { return Self::alone(found, raft) };
+        let judged = MemberStart::judge(home, node, &membership, chains)?;
+        // Open the port first: if it is in use, nothing on the disk may change.
+        let listener = listen::open("[node] listen", membership.listen)?;
+        let mut incarnation_store =
+            IncarnationStore::new(membership.state.clone(), &membership.incarnations);
+        let (disk, incarnation) = judged.open(&membership, &mut incarnation_store)?;
+        let OpenDisk { start, watermarks, unconfigured_chains, boot_record, places } = disk;
         let Membership {
             cluster,
             me,
             identity,
             renewed,
             certificates,
-            listen,
             state,
             incarnations,
             shares: stored_shares,
+            ..
         } = membership;
-        // Open the port first: if it is in use, nothing on the disk may change.
-        let listener = listen::open("[node] listen", listen)?;
-        let mut incarnation_store = IncarnationStore::new(state.clone(), &incarnations);
-        if found.refuted {
-            incarnation_store.refute().map_err(KeepError::from)?;
-        }
-        found.disown_boot_records()?;
-        let start = found.start;
         let is_trusted = matches!(start, Start::StateRecovery(it) if it.is_operator_trusted());
-        let incarnation = begin_incarnation(&start, incarnations.own, &mut incarnation_store)?;
         // Collect what the engine starts with.
         let signed_incarnation = sign_incarnation(&identity, me, incarnation)?;
         let options = EngineOptions {
             me,
             signed_incarnation,
             start,
-            tells_all: found.is_never_restored || is_trusted || incarnations.untold,
+            tells_all: node.disk_is_never_restored || is_trusted || incarnations.untold,
             keep_open: KEEP_OPEN,
             raft_generation: raft_generation_of(&state)?.ok_or(RaftError::NoState)?,
-            unconfigured_chains: found.unconfigured_chains,
+            unconfigured_chains,
             unserved_keys: unserved_keys(me, &cluster, &stored_shares),
             members: cluster.members().keys().copied().collect(),
             incarnations: incarnations.recorded,
@@ -598,21 +554,28 @@ impl Place {
             shares: stored_shares,
             share_calls,
         };
-        Ok(Self { options, boot_record: found.boot_record, beside: None, member: Some(member) })
+        Ok(Self {
+            options,
+            watermarks,
+            boot_record,
+            boot_record_places: places,
+            member: Some(member),
+        })
     }
 
-    fn alone(found: Found, raft: &watch::Receiver<Option<Raft>>) -> Result<Self, NodeError> {
+    fn alone(disk: OpenDisk, raft: &watch::Receiver<Option<Raft>>) -> Result<Self, NodeError> {
+        let OpenDisk { start, watermarks, unconfigured_chains, boot_record, places } = disk;
         // This identity is never shown to another node.
         let identity = Identity::generate().map_err(KeepError::from)?;
         let incarnation = sign_incarnation(&identity, MemberId::FIRST, next_incarnation(1)?)?;
         let options = EngineOptions {
             me: MemberId::FIRST,
             signed_incarnation: incarnation,
-            start: found.start,
+            start,
             tells_all: false,
             keep_open: KEEP_OPEN,
             raft_generation: 1,
-            unconfigured_chains: found.unconfigured_chains,
+            unconfigured_chains,
             unserved_keys: Vec::new(),
             members: BTreeSet::from([MemberId::FIRST]),
             incarnations: BTreeMap::new(),
@@ -621,7 +584,7 @@ impl Place {
             session_base: SysRng.try_next_u64()?,
             replica: replica(raft.clone()),
         };
-        Ok(Self { options, boot_record: found.boot_record, beside: found.earlier, member: None })
+        Ok(Self { options, watermarks, boot_record, boot_record_places: places, member: None })
     }
 }
 
@@ -659,6 +622,7 @@ fn deferred_work(
 fn keep(
     incarnations: Option<(Arc<Setup>, IncarnationStore)>,
     mut boot_record: BootRecordWriter,
+    watermarks: Watermarks,
     start: &Start,
     events: &UnboundedSender<Event>,
     report: oneshot::Sender<()>,
@@ -668,62 +632,6 @@ fn keep(
         boot_record.begin(&Tag::ALONE, 0)?;
         return Ok((None, Some(boot_record)));
     };
-    let keeping = Keeping { setup, incarnation_store, boot_record };
+    let keeping = Keeping { setup, incarnation_store, boot_record, watermarks };
     Ok((Some(Keeper::start(keeping, start, events.clone(), report)?), None))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::super::startup_check::tests::membership;
-    use super::*;
-    use crate::protocol::Certificates;
-    use crate::raft::create_state;
-    use crate::signing::tests::starts::{proven, unproven};
-
-    #[tokio::test]
-    async fn a_recovery_begins_an_incarnation_above_all_before_and_a_proven_start_keeps_its_own() {
-        let dir = tempfile::tempdir().unwrap();
-        let membership = membership(dir.path());
-        let (cluster, state, own) =
-            (membership.cluster.clone(), membership.state.clone(), membership.incarnations.own);
-        create_state(&state, 1).unwrap();
-        let start = |is_state_current, own| {
-            let mut membership = Membership {
-                cluster: cluster.clone(),
-                state: state.clone(),
-                identity: Identity::from_bytes(&membership.identity.to_bytes()).unwrap(),
-                renewed: None,
-                shares: StoredShares::default(),
-                certificates: membership.certificates.clone(),
-                incarnations: membership.incarnations.clone(),
-                ..membership
-            };
-            membership.incarnations.own = own;
-            let start =
-                if is_state_current { proven() } else { unproven(cluster.signers(), false) };
-            let found = Found {
-                boot_record: None,
-                earlier: None,
-                start,
-                is_never_restored: false,
-                refuted: false,
-                unconfigured_chains: Vec::new(),
-            };
-            let raft = watch::channel(None).1;
-            let (memory, _) = Memory::new(History::default(), Handle::current());
-            let place = Place::of(Some(membership), found, &raft, &memory).unwrap();
-            place.options.signed_incarnation.incarnation()
-        };
-        let certificates = Certificates::first(&cluster);
-        assert_eq!(start(true, own), own);
-        let first = start(false, own);
-        assert_eq!(first.number, own.number + 1);
-        let stored = || crate::home::read_incarnations(&state, &certificates).unwrap().own;
-        assert_eq!(stored(), first, "on the disk before anybody is asked");
-        // It has died before it was proven.
-        let second = start(false, stored());
-        assert_eq!((second.number, stored()), (first.number + 1, second));
-        // Of two copies of one disk neither can be taken for the other.
-        assert_ne!(start(false, own).id, first.id);
-    }
 }

@@ -4,7 +4,6 @@
 //! may take its place.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -12,13 +11,11 @@ use std::time::{Duration, Instant};
 use tokio::sync::mpsc::UnboundedSender;
 use tracing::error;
 
-use super::clock::wall;
 use super::event::Event;
+use crate::rollback::WritableWatermark;
 use crate::signing::Input;
-use crate::types::{ChainId, Hrs, KeyId};
-use crate::watermark::{
-    BootRecordSlot, Fault, FileError, Repair, Transition, WatermarkFile, Watermarked, sequence_at,
-};
+use crate::types::{ChainId, Hrs};
+use crate::watermark::{BootRecordSlot, Transition};
 
 /// Writes the records of one chain, in order. Of those that wait only the newest is written, because its
 /// receipt covers the others. So a slow disk does not fall behind.
@@ -36,40 +33,25 @@ enum Job {
     Prove(BootRecordSlot),
 }
 
-/// A watermark file as the start found it.
-pub(super) enum Held {
-    Whole(Box<WatermarkFile>),
-    /// Repaired by the first write, which is the result of state recovery.
-    Damaged(Repair),
-    /// Created by the first write, which is the result of state recovery.
-    Absent {
-        dir: PathBuf,
-        chain: ChainId,
-        key: KeyId,
-    },
-}
-
 impl Writer {
     /// Starts the thread of a file. Receipts go to `events`. `observe` is told of each write and how long it took, after its
     /// receipt was sent: no signature waits for it.
     pub(super) fn start(
         chain: ChainId,
-        held: Held,
+        mut file: WritableWatermark,
         events: UnboundedSender<Event>,
         observe: impl Fn(Option<Hrs>, Duration) + Send + 'static,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel::<Job>();
         let name = format!("watermark-{chain}").chars().take(15).collect();
         let thread = std::thread::Builder::new().name(name).spawn(move || {
-            let (mut held, mut taken) = (Some(held), None);
+            let mut taken = None;
             while let Some(job) = next(&queue, &mut taken) {
                 let chain = chain.clone();
                 let began = Instant::now();
                 let (written, hrs) = match job {
-                    Job::Write(next) => {
-                        (Held::write(&mut held, &next).map(Some), next.record().hrs())
-                    }
-                    Job::Prove(slot) => (Held::prove(&mut held, slot).map(|()| None), None),
+                    Job::Write(next) => (file.commit(&next).map(Some), next.record().hrs()),
+                    Job::Prove(slot) => (file.prove(slot).map(|()| None), None),
                 };
                 let ended = Instant::now();
                 let input = match written {
@@ -108,9 +90,10 @@ impl Writer {
 }
 
 impl WriterHandle {
-    /// Hands the boot record's slot over. `false` if the thread is gone.
-    pub(super) fn prove(&self, slot: BootRecordSlot) -> bool {
-        self.0.send(Job::Prove(slot)).is_ok()
+    /// Hands the boot record's slot over.
+    pub(super) fn prove(self, slot: BootRecordSlot) {
+        // A writer that has ended writes nothing more.
+        let _ = self.0.send(Job::Prove(slot));
     }
 }
 
@@ -128,42 +111,6 @@ fn next(queue: &mpsc::Receiver<Job>, taken: &mut Option<Job>) -> Option<Job> {
         job = later;
     }
     Some(job)
-}
-
-impl Held {
-    fn write(held: &mut Option<Self>, transition: &Transition) -> Result<Watermarked, FileError> {
-        let (file, receipt) = match held.take() {
-            Some(Self::Whole(mut file)) => {
-                let written = file.commit(transition);
-                // Keep the file after a failed write too: it then refuses every later write.
-                *held = Some(Self::Whole(file));
-                return written;
-            }
-            Some(Self::Damaged(repair)) => repair.commit(transition, sequence_at(wall()))?,
-            Some(Self::Absent { dir, chain, key }) => {
-                let record = transition.record();
-                WatermarkFile::create_after(&dir, &chain, &key, record, sequence_at(wall()))?;
-                let (file, _, receipt) = WatermarkFile::open(&dir, &chain, &key)?;
-                (file, receipt)
-            }
-            None => return Err(gone()),
-        };
-        *held = Some(Self::Whole(Box::new(file)));
-        Ok(receipt)
-    }
-
-    fn prove(held: &mut Option<Self>, slot: BootRecordSlot) -> Result<(), FileError> {
-        match held {
-            Some(Self::Whole(file)) => file.prove(slot),
-            // The file was never written, so the disk cannot be known to be current.
-            _ => Err(gone()),
-        }
-    }
-}
-
-/// The file could not be repaired. It is not tried again.
-fn gone() -> FileError {
-    FileError { path: PathBuf::new(), fault: Fault::Poisoned }
 }
 
 #[cfg(test)]

@@ -83,7 +83,7 @@ const CORE: [Module; 15] = [
     },
     Module {
         name: "state_current",
-        holds: "the receipt that a disk is current, and the decisions that give it",
+        holds: "the verdict on a disk, and the receipt that it is current",
         uses: &["types", "watermark", "key"],
     },
     Module {
@@ -110,7 +110,7 @@ const CORE: [Module; 15] = [
 ];
 
 /// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
-const PROGRAM: [Module; 22] = [
+const PROGRAM: [Module; 23] = [
     Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
     Module {
         name: "privval",
@@ -199,6 +199,11 @@ const PROGRAM: [Module; 22] = [
         uses: &["store", "keystore", "protocol", "custody", "backend", "service", "config"],
     },
     Module {
+        name: "rollback",
+        holds: "judges whether a home's disk was rolled back; the only source of writable watermark files",
+        uses: &["store", "history", "config", "home"],
+    },
+    Module {
         name: "node",
         holds: "joins sockets, files, clocks and threads; decides nothing about signing",
         uses: &[
@@ -216,6 +221,7 @@ const PROGRAM: [Module; 22] = [
             "ops",
             "config",
             "home",
+            "rollback",
         ],
     },
     Module {
@@ -240,6 +246,7 @@ const PROGRAM: [Module; 22] = [
             "conformance",
             "config",
             "home",
+            "rollback",
             "node",
             "doctor",
             "history",

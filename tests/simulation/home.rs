@@ -234,7 +234,7 @@ impl Home {
         files.chain([(LIVES.to_owned(), incarnations)]).collect()
     }
 
-    /// As `watermark_files::hand_over`, where a start does not serve the chain.
+    /// As `Watermarks::leave_out`, where a start does not serve the chain.
     pub fn hand_over(&self) {
         if let Some(stored) = self.watermark().filter(|it| it.record.state().is_active()) {
             self.apply(|_| Event::LeaveOut, stored.record.at()).unwrap();

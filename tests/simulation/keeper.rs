@@ -1,4 +1,4 @@
-//! The thread of incarnations, as `node::incarnation_keeper` and `node::boot_record_writer` have it: disk, boot record, answer.
+//! The thread of incarnations, as `node::incarnation_keeper` and `rollback::boot_record_writer` have it: disk, boot record, answer.
 
 use std::collections::VecDeque;
 

@@ -156,7 +156,7 @@ impl Beginning<'_> {
         }
     }
 
-    /// As `startup_check::holders`.
+    /// As `member_start::holders`.
     fn holders(&self, serves: bool) -> Holders {
         let keys = &self.home.keys;
         let held = keys.known().into_values().flat_map(|key| key.verifying_shares.into_keys());
@@ -179,7 +179,7 @@ impl Beginning<'_> {
         if self.dies && self.rng.chance(400) { Err(NotBegun::Died) } else { Ok(()) }
     }
 
-    /// As `Found::of`. Writes nothing.
+    /// As `MemberStart::judge`. Writes nothing.
     fn start(
         &self,
         boot_record: Option<&BootRecord>,
@@ -209,7 +209,7 @@ impl Beginning<'_> {
         Ok(disk.start(&self.holders(self.home.keys.is_served || self.dealt.is_whole())))
     }
 
-    /// As `ChainParts::add`: a whole file is written once more, a damaged one waits for state recovery.
+    /// As `Watermarks::open`: a whole file is written once more, a damaged one waits for state recovery.
     fn open(
         &self,
         opened: Option<Opened>,

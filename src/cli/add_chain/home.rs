@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use zeroize::Zeroizing;
 
 use super::lists::{check_unused, takes_over};
-use crate::cli::state::{TAKEN_BACK, before_writing, now};
+use crate::cli::state::{TAKEN_BACK, now, open_disk};
 use crate::cli::{Failure, note};
 use crate::config::{ConfigError, Settings, parse_cluster, with_tables};
 use crate::home::{Home, LoadError, TakenState, lowest_of_first_share, open_keys, take_state};
@@ -15,7 +15,7 @@ use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
 use crate::types::{ChainId, Cluster, ClusterKey, KeyId, MemberId};
 use crate::watermark::{
-    Event, Fault, FileError, KeyState, Record, Stored, Transition, WatermarkFile, peek, transition,
+    Event, Fault, FileError, KeyState, Record, Stored, Transition, peek, transition,
 };
 
 /// One for each slot. An addition that was broken off leaves such a watermark file, and may be run again.
@@ -308,17 +308,13 @@ impl Change<'_> {
         let (dir, chain, key) = (home.watermarks(), &self.chain, &self.key);
         match &self.watermark {
             Some(Watermark::Create(record)) => {
-                // The others may know of a ceiling, or of another signer.
-                before_writing(home, taken)?;
-                taken.before_making()?;
-                WatermarkFile::create(&dir, chain, key, record)?;
+                // The next start asks the others, who may know of a ceiling or of another signer.
+                open_disk(home, taken)?.create(chain, key, record)?;
             }
             Some(Watermark::Change(next)) => {
-                before_writing(home, taken)?;
-                let (mut file, ..) = WatermarkFile::open(&dir, chain, key)?;
-                let was_inactive = !file.record().state().is_active();
-                file.commit(next)?;
-                if was_inactive && file.record().state().is_active() {
+                let was_inactive = !peek(&dir, chain, key)?.record.state().is_active();
+                open_disk(home, taken)?.commit(chain, key, next)?;
+                if was_inactive && next.record().state().is_active() {
                     note(format_args!("{}: {TAKEN_BACK}", home.root().display()));
                 }
             }

@@ -9,18 +9,19 @@ use super::{Cosigner, NewKey, home_of};
 use crate::cli::Failure;
 use crate::config::{NewChain, NewHome, NewNode, render_cluster};
 use crate::home::{
-    Home, NoiseIdentityError, StartCount, put_incarnation, put_lost, put_owner, read_noise_identity,
+    Home, NoiseIdentityError, put_incarnation, put_lost, put_owner, read_noise_identity,
 };
 use crate::key_share::KeyShare;
 use crate::keystore::Keystore;
 use crate::privval::noise::{self, PeerId};
 use crate::protocol::Identity;
 use crate::raft::{FIRST_GENERATION, create_state};
+use crate::rollback::{StartCount, create_first_watermark};
 use crate::store::{Batch, Store};
 use crate::types::{
     CertificatePin, ChainId, Cluster, ClusterKey, Incarnation, MemberId, PublicKey, UnixMillis,
 };
-use crate::watermark::{Record, WatermarkFile};
+use crate::watermark::Record;
 
 /// A cluster to be made, a home for each member.
 pub(in crate::cli) struct NewCluster<'a> {
@@ -201,7 +202,7 @@ fn write_watermark(
     key: &PublicKey,
     record: &Record,
 ) -> Result<(), Failure> {
-    WatermarkFile::create(&home.watermarks(), chain, &key.id(), record).map_err(Failure::failed)
+    create_first_watermark(home, chain, &key.id(), record).map_err(Failure::failed)
 }
 
 /// Whose state it is, this disk's first incarnation (I8), and an empty Raft state.

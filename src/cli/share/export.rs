@@ -7,7 +7,7 @@ use super::{PassphraseArgs, exists, refused, write};
 use crate::cli::Failure;
 use crate::cli::add_chain::TakenHome;
 use crate::cli::address::chain_id;
-use crate::cli::state::{hand_over, is_current};
+use crate::cli::state::{hand_over, open_current};
 use crate::home::{Home, take_state};
 use crate::keystore::{ShareContent, ShareHead, seal_share};
 use crate::types::ChainId;
@@ -59,8 +59,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     // Another program signs with it next.
     let taken = take_state(home)?;
     if let Some(key) = taken.keys.get(chain) {
-        let is_proven = is_current(home, &taken, chain, args.disk_is_never_restored)?;
-        hand_over(home, &taken, chain, key, is_proven)?;
+        let disk = open_current(home, &taken, chain, args.disk_is_never_restored)?;
+        hand_over(home, disk, chain, key)?;
     }
     horcrux::export(me, chain, held, &record, &out)
 }

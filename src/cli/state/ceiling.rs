@@ -2,13 +2,13 @@
 
 use super::remembered::check_votes_seen;
 use super::{
-    ASKS_NEXT, HANDED_OVER, check_meant, height, if_member, key_of, now, refused, words, writing,
+    ASKS_NEXT, HANDED_OVER, check_meant, height, if_member, key_of, now, open_disk, refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::types::{ChainId, Height};
-use crate::watermark::{Event, Record, Refusal, Stored, WatermarkFile, peek, transition};
+use crate::watermark::{Event, Record, Refusal, Stored, peek, transition};
 
 /// Set or remove the height above which nothing is signed
 ///
@@ -70,10 +70,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         check_votes_seen(home, &taken, (chain, &key.id()), record.hrs().max(ceiling))?;
     }
 
-    writing(home, &taken, || {
-        let (mut file, ..) = WatermarkFile::open(&dir, chain, &key.id()).map_err(file_error)?;
-        file.commit(&next).map_err(file_error)
-    })?;
+    open_disk(home, &taken)?.commit(chain, &key.id(), &next)?;
 
     let mut text = format!(
         "chain {chain}: {}\nceiling before: {}\nceiling now: {}\n",

@@ -4,21 +4,18 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::{check_meant, key_of, now, refused, verifies, words, writing};
+use super::{check_meant, key_of, now, open_disk, refused, verifies, words};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::fs::write_new;
 use crate::home::{Home, LoadError, TakenState, take_state};
 use crate::keystore::StoredKeys;
-use crate::node::{
-    MemberDisk, check_lone_disk, has_started_alone, keep_proof, member_disk, note_older_member,
-};
 use crate::privval::VoteEncoding;
 use crate::raft::{Settled, settled_in};
+use crate::rollback::{StoppedDisk, Verdict};
 use crate::types::{ChainId, ClusterKey, Hrs, MemberId, PublicKey, Threshold, name_members};
 use crate::watermark::{
-    Event, Mark, Record, Refusal, Stored, WatermarkFile, is_floor, peek, to_cometbft_state,
-    transition,
+    Event, Mark, Record, Refusal, Stored, is_floor, peek, to_cometbft_state, transition,
 };
 
 /// Write the watermark as CometBFT's `priv_validator_state.json`
@@ -59,7 +56,7 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     let (chain, key) = key_of(&taken, args.chain_id.as_ref())?;
-    let is_proven = is_current(home, &taken, chain, args.disk_is_never_restored)?;
+    let disk = open_current(home, &taken, chain, args.disk_is_never_restored)?;
     let stored = peek(&home.watermarks(), chain, &key.id());
     let record = stored.map_err(|error| refused(home, chain, error))?.record;
     // The next signer of that other chain would begin too low.
@@ -77,7 +74,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         return Err(unwritten(path, &io::ErrorKind::AlreadyExists.into()));
     }
     // Before anybody can go on from the file.
-    hand_over(home, &taken, chain, key, is_proven)?;
+    hand_over(home, disk, chain, key)?;
     match &args.out {
         Some(path) => write_new(path, text.as_bytes()).map_err(|why| unwritten(path, &why))?,
         None => crate::cli::print(&text)?,
@@ -90,10 +87,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 /// This cosigner signs nothing for the chain until it is told what the next signer has signed.
 pub(in crate::cli) fn hand_over(
     home: &Home,
-    taken: &TakenState,
+    disk: StoppedDisk<'_>,
     chain: &ChainId,
     key: &PublicKey,
-    is_proven: bool,
 ) -> Result<(), Failure> {
     let dir = home.watermarks();
     let file_error = |error| refused(home, chain, error);
@@ -108,39 +104,36 @@ pub(in crate::cli) fn hand_over(
         next => next?,
     };
 
-    writing(home, taken, || {
-        let (mut file, ..) = WatermarkFile::open(&dir, chain, &key.id()).map_err(file_error)?;
-        file.commit(&next).map_err(file_error)
-    })?;
-    if is_proven { Ok(keep_proof(home, taken)?) } else { Ok(()) }
+    Ok(disk.hand_over(chain, &key.id(), &next)?)
 }
 
-/// Whether this disk is proven to be current. Refuses one that may be old, unless the operator vouches for it: the next signer
-/// would begin too low.
-pub(in crate::cli) fn is_current(
-    home: &Home,
-    taken: &TakenState,
+/// Opens a disk that is proven to be current, or for which the operator vouches. From a stale one,
+/// the next signer would begin too low.
+pub(in crate::cli) fn open_current<'t>(
+    home: &'t Home,
+    taken: &'t TakenState,
     chain: &ChainId,
     is_never_restored: bool,
-) -> Result<bool, Failure> {
-    if taken.state.is_none() {
-        check_lone_disk(&taken.keys, home)?;
-        let is_known =
-            taken.keys.get(chain).is_some_and(|key| has_started_alone(home, chain, &key.id()));
-        return if is_known || is_never_restored { Ok(true) } else { Err(unseen(chain)) };
+) -> Result<StoppedDisk<'t>, Failure> {
+    let disk = open_disk(home, taken)?;
+    let is_standalone = taken.state.is_none();
+    if is_standalone {
+        disk.check_standalone()?;
+    } else {
+        check_settled(home, chain)?;
+        check_holder(home, taken, chain)?;
+        check_generation(home, chain)?;
     }
-    note_older_member(home, taken)?;
-    check_settled(home, chain)?;
-    check_holder(home, taken, chain)?;
-    check_generation(home, chain)?;
-    let why = match member_disk(home, taken)? {
-        MemberDisk::Current => return Ok(true),
-        MemberDisk::WentBack(why) => format!("this disk has gone back in time: {why}"),
-        MemberDisk::Unknown if taken.incarnations.as_ref().is_some_and(|it| it.lost) => {
+
+    let why = match disk.verdict() {
+        verdict if verdict.proves(chain) => return Ok(disk),
+        Verdict::RolledBack(why) => format!("this disk has gone back in time: {why}"),
+        Verdict::Lost => {
             "this state was made from nothing, and has not heard yet what was signed".to_owned()
         }
-        MemberDisk::Unknown if is_never_restored => return Ok(false),
-        MemberDisk::Unknown => {
+        _ if is_never_restored => return Ok(disk),
+        _ if is_standalone => return Err(unseen(chain)),
+        _ => {
             "nothing proves that this disk is current: if it was restored or copied, it has forgotten signatures".to_owned()
         }
     };

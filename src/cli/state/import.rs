@@ -9,8 +9,8 @@ use zeroize::Zeroizing;
 use super::export::last_replicated;
 use super::remembered::{check_votes_seen, check_written};
 use super::{
-    ASKS_NEXT, HANDED_OVER, check_chain, check_meant, described, if_member, key_of, now, refused,
-    verifies, words, writing,
+    ASKS_NEXT, HANDED_OVER, check_chain, check_meant, described, if_member, key_of, now, open_disk,
+    refused, verifies, words,
 };
 use crate::cli::address::chain_id;
 use crate::cli::failure::{Exit, Failure};
@@ -18,8 +18,7 @@ use crate::fs::read_text;
 use crate::home::{Home, TakenState, take_state};
 use crate::types::{ChainId, PublicKey};
 use crate::watermark::{
-    Dialect, Event, Fault, Mark, Record, Refusal, WatermarkFile, highest, list, peek, read_state,
-    transition,
+    Dialect, Event, Fault, Mark, Record, Refusal, highest, list, peek, read_state, transition,
 };
 
 /// How to do without a file that is refused.
@@ -193,10 +192,7 @@ fn import(
     if !recorded.state().is_active() {
         check_votes_seen(home, taken, (chain, &id), at)?;
     }
-    writing(home, taken, || {
-        let (mut file, ..) = WatermarkFile::open(&dir, chain, &id).map_err(refused)?;
-        file.commit(&next).map_err(refused)
-    })?;
+    open_disk(home, taken)?.commit(chain, &id, &next)?;
 
     if next.record().mark() == recorded.mark() {
         return Ok(format!(
@@ -235,11 +231,7 @@ fn create(
     }
     check_written(home, taken, (chain, &key.id()), Some(mark.hrs()))?;
     let record = Record::moved_in(mark, now());
-    writing(home, taken, || {
-        taken.before_making()?;
-        WatermarkFile::create(&home.watermarks(), chain, &key.id(), &record)
-            .map_err(|source| refused(home, chain, source))
-    })?;
+    open_disk(home, taken)?.create(chain, &key.id(), &record)?;
     Ok(format!("began with {}{}", described(record.mark()), asks_next(taken)))
 }
 

@@ -4,19 +4,16 @@ use std::io::{self, IsTerminal as _};
 
 use super::remembered::{check_votes_seen, check_written};
 use super::{
-    ASKS_NEXT, MAY_BE_ELSEWHERE, SET_CEILING_AGAIN, TAKEN_BACK, before_writing, check_meant,
-    confirm, height, key_of, now, refused, words,
+    ASKS_NEXT, MAY_BE_ELSEWHERE, SET_CEILING_AGAIN, TAKEN_BACK, check_meant, confirm, height,
+    key_of, now, open_disk, refused, words,
 };
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, TakenState, take_state};
-use crate::node::{
-    NodeError, above_lone_writes, check_lone_disk, is_written_in_this_boot, record_lone_disk,
-};
 use crate::types::{ChainId, Height, KeyId};
 use crate::watermark::{
-    Event, Fault, FileCondition, FileError, Opened, Record, Refusal, Stored, Transition,
-    WatermarkFile, list, peek, transition,
+    Event, Fault, FileCondition, FileError, Opened, Record, Refusal, Stored, WatermarkFile, list,
+    peek, transition,
 };
 
 /// Raise the watermark, so that nothing at or below a height is signed; repairs a damaged one
@@ -49,8 +46,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = key_to_raise(home, &taken, args.chain_id.as_ref())?;
     let (chain, height) = (&chain, args.height);
     let before = look(home, chain, &key, height)?;
-    let disk = judge_disk(home, &taken, chain, &key)?;
-    let file = if before.is_damaged { FileCondition::Damaged } else { disk };
+    let disk = open_disk(home, &taken)?;
+    let file =
+        if before.is_damaged { FileCondition::Damaged } else { disk.condition_of(chain, &key) };
     let next = match transition(before.record.as_ref(), Event::Raise(height, file), now()) {
         Err(Refusal::NotHigher(recorded)) => {
             return Err(Failure::refused(format!(
@@ -75,7 +73,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         let what = "was handed over to another signer, and this takes it back. If that one has stopped for good";
         confirm(format_args!("Chain {chain} {what}, type the chain id: "), chain.as_str())?;
     }
-    write(home, &taken, chain, &key, &next)?;
+    disk.raise(chain, &key, &next)?;
 
     let signs = format!("It signs again once the chain is above {height}.");
     let outcome = match (stays_handed_over, takes_back) {
@@ -163,45 +161,6 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
         Opened::Whole(_) => None,
     };
     Ok(Before { words, is_damaged: true, record })
-}
-
-/// What is known of a standalone signer's disk, for one chain. A member asks the others, and counts as current.
-/// Refuses beside a process that signs with one of its keys.
-fn judge_disk(
-    home: &Home,
-    taken: &TakenState,
-    chain: &ChainId,
-    key: &KeyId,
-) -> Result<FileCondition, Failure> {
-    if taken.state.is_some() {
-        return Ok(FileCondition::Current);
-    }
-    match check_lone_disk(&taken.keys, home) {
-        Err(why @ NodeError::Running(_)) => Err(why.into()),
-        Err(NodeError::DiskWentBack(lost)) if lost.concerns(chain) => Ok(FileCondition::RolledBack),
-        _ if !is_written_in_this_boot(home, chain, key) => Ok(FileCondition::Unverified),
-        _ => Ok(FileCondition::Current),
-    }
-}
-
-/// Writes the raised watermark. Of a node alone it is the remedy for a disk that has gone back in time, and for no other chain on
-/// it: the start goes on refusing until each was raised.
-fn write(
-    home: &Home,
-    taken: &TakenState,
-    chain: &ChainId,
-    key: &KeyId,
-    next: &Transition,
-) -> Result<(), Failure> {
-    let is_alone = taken.state.is_none();
-    let after = if is_alone { above_lone_writes(home, chain, key) } else { 0 };
-    before_writing(home, taken)?;
-    WatermarkFile::replace(&home.watermarks(), chain, key, next, after)
-        .map_err(|source| refused(home, chain, source))?;
-    if is_alone {
-        record_lone_disk(&taken.keys, home)?;
-    }
-    Ok(())
 }
 
 /// What [`WatermarkFile::repair`] repairs.

@@ -4,7 +4,7 @@ use super::export::last_replicated;
 use crate::cli::Failure;
 use crate::history::Event;
 use crate::home::{Home, TakenState};
-use crate::node::history_of;
+use crate::rollback::history_of;
 use crate::types::{ChainId, Hrs, KeyId};
 
 /// Refuses to make or raise the watermark of a node alone to less than it has written before: nobody else knows what it has signed.

@@ -1,12 +1,12 @@
 //! `state reset`.
 
-use super::{before_writing, confirm, key_of, now, refused, words};
+use super::{confirm, key_of, now, open_disk, words};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::raft::forget_in;
 use crate::types::ChainId;
-use crate::watermark::{Event, Refusal, WatermarkFile, peek, transition};
+use crate::watermark::{Event, Refusal, peek, transition};
 
 /// Forget what was signed, for a test network that starts again from its first block
 ///
@@ -68,7 +68,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         ),
         chain.as_str(),
     )?;
-    before_writing(home, &taken)?;
+    let disk = open_disk(home, &taken)?;
     if let Some(state) = &taken.state {
         // First, so that a watermark that begins anew never stands beside what Raft remembers.
         forget_in(state, chain, &id).map_err(|why| {
@@ -77,8 +77,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             ))
         })?;
     }
-    WatermarkFile::replace(&dir, chain, &id, &next, 0)
-        .map_err(|error| refused(home, chain, error))?;
+    disk.reset(chain, &id, &next)?;
     crate::cli::print(&format!(
         "chain {chain}: never signed, without a ceiling: the first signature may be at any height\n\
          before: {before}\n"

@@ -3,10 +3,13 @@
 use super::confirm;
 use crate::cli::Failure;
 use crate::home::{Home, TakenState, take_state};
-use crate::node::{MemberDisk, note_older_member, vouch_for_disk};
+use crate::rollback::{StoppedDisk, Verdict};
 use crate::watermark::{FileError, list, peek};
 
 const WORD: &str = "trust";
+
+const NOTHING_TO_TRUST: &str = "this state was made from nothing by `cosigner state rejoin`: there is nothing in it to trust. Start \
+     this cosigner: the others tell it what it has signed";
 
 /// Let the next start sign without waiting for the other cosigners to say whether this disk is current
 ///
@@ -31,10 +34,7 @@ pub(in crate::cli) struct Args {}
 /// Only what is whole can be trusted.
 fn check_whole(home: &Home, taken: &TakenState) -> Result<(), Failure> {
     if taken.incarnations.as_ref().is_some_and(|it| it.lost) {
-        return Err(Failure::refused(
-            "this state was made from nothing by `cosigner state rejoin`: there is nothing in it to trust. Start this cosigner: \
-             the others tell it what it has signed",
-        ));
+        return Err(Failure::refused(NOTHING_TO_TRUST));
     }
     let unreadable = |error: FileError| {
         Failure::refused(format!(
@@ -60,7 +60,7 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
         );
     }
     check_whole(home, &taken)?;
-    note_older_member(home, &taken)?;
+    let disk = StoppedDisk::open(home, &taken)?;
     confirm(
         format_args!(
             "The next start will sign without waiting for the other cosigners to say what this disk may have forgotten.\n\
@@ -70,15 +70,16 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
         ),
         WORD,
     )?;
-    match vouch_for_disk(home, &taken)? {
-        MemberDisk::Current => {}
-        MemberDisk::WentBack(why) => {
+    match disk.vouch()? {
+        Verdict::Current => {}
+        Verdict::RolledBack(why) => {
             return Err(Failure::refused(format!(
                 "this disk has gone back in time, so it must not be trusted: {why}. Start the other cosigners: they tell this one what \
                  it has signed. Nothing was changed"
             )));
         }
-        MemberDisk::Unknown => {
+        Verdict::Lost => return Err(Failure::refused(NOTHING_TO_TRUST)),
+        Verdict::Unverified { .. } => {
             return Err(Failure::refused(
                 "there is no place in memory for your word, where no older copy of this disk brings it back: set witness_dir under \
                  [node] in cosigner.toml to a directory on tmpfs that the node's start finds, too. Nothing was changed",

@@ -7,10 +7,10 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 
 use super::super::explainer::{Explainer, Memory};
-use super::super::startup_check::tests::membership;
 use super::*;
 use crate::history::History;
 use crate::protocol::Certificates;
+use crate::rollback::membership;
 use crate::types::UnixMillis;
 use crate::validator::Control;
 

@@ -541,6 +541,22 @@ fn a_copy_on_the_same_machine_is_refused_and_stops_nobody() {
     scene.cluster.assert_running();
 }
 
+/// The command could not invalidate the boot record, which would go on proving the copy.
+#[test]
+fn a_command_does_not_write_to_a_copy_while_the_original_is_running() {
+    let mut scene = Scene::started(Shape::new(2, 3));
+    scene.signs(1, 1..=3);
+    let copy = disk::snapshot(&mut scene.cluster, 1, "", "copy");
+    let before = fs::read(disk::watermark_file(&copy)).unwrap();
+
+    for command in ["raise", "ceiling"] {
+        cosigner(&["state", command, "--home", copy.to_str().unwrap(), "--height", "100"])
+            .refused(3, &["another process of this cosigner runs on this machine"]);
+    }
+    assert_eq!(fs::read(disk::watermark_file(&copy)).unwrap(), before);
+    scene.signs(1, 4..=5);
+}
+
 #[test]
 fn what_was_trusted_before_a_reboot_is_trusted_no_more() {
     let mut scene = Scene::started(Shape::new(2, 3));

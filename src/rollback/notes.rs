@@ -1,19 +1,19 @@
-//! What the disk of a node alone has forgotten, noted on the disk itself: after a reboot, no boot record knows of it (I8).
+//! The stale watermarks of a standalone signer, noted on its disk because boot records do not outlast a reboot (I8).
 
 use std::collections::BTreeMap;
 use std::fs::metadata;
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, chown};
 
-use super::directory::Home;
 use crate::fs::replace_private;
+use crate::home::Home;
 
 /// In `state/`: a line for each watermark file, with its name and how often it had been written.
 const NOTE: &str = "lost_writes";
 
 /// How often watermark files had been written, of which this disk was found to have older ones. Those that were raised since
 /// have higher numbers.
-pub fn noted_lost_writes(home: &Home) -> BTreeMap<String, u64> {
+pub(super) fn noted_lost_writes(home: &Home) -> BTreeMap<String, u64> {
     let text = std::fs::read_to_string(home.state().join(NOTE)).unwrap_or_default();
     let entry = |line: &str| {
         let (name, seq) = line.split_once(' ')?;
@@ -22,7 +22,10 @@ pub fn noted_lost_writes(home: &Home) -> BTreeMap<String, u64> {
     text.lines().filter_map(entry).collect()
 }
 
-pub fn note_lost_writes(home: &Home, lost: BTreeMap<String, u64>) -> io::Result<()> {
+pub(super) fn note_lost_writes(home: &Home, lost: BTreeMap<String, u64>) -> io::Result<()> {
+    if lost.is_empty() {
+        return Ok(());
+    }
     let mut noted = noted_lost_writes(home);
     noted.extend(lost);
     let text: String = noted.iter().map(|(name, seq)| format!("{name} {seq}\n")).collect();

@@ -9,19 +9,21 @@ use std::time::Duration;
 use tracing::{error, warn};
 
 use super::error::KeepError;
-use super::watermark_files::{Files, unreadable};
-use super::writers::WriterHandle;
+use super::inventory::Inventory;
 use crate::watermark::{self, BootRecord, BootRecordError, BootRecordSlot, Tag};
 use cosigner_core::state_current::INCARNATIONS;
 
 /// How soon a boot record that was removed is in its place again.
 const RENEWAL: Duration = Duration::from_secs(1);
 
+/// Passes its slot in the boot record to the thread that writes a watermark file.
+type SlotReceiver = Box<dyn FnOnce(BootRecordSlot) + Send + Sync>;
+
 /// Begins the boot record and gives each writer its slot in it.
-pub(super) struct BootRecordWriter {
-    pub(super) watermarks: PathBuf,
+pub struct BootRecordWriter {
+    watermarks: PathBuf,
     /// The writers of the open files, by the files' names.
-    writers: BTreeMap<String, WriterHandle>,
+    writers: BTreeMap<String, SlotReceiver>,
     boot_record: Option<BootRecord>,
     /// Where the last start of a node alone had its own: an older disk leads back there.
     beside: Option<BootRecord>,
@@ -37,11 +39,10 @@ impl BootRecordWriter {
         boot_record: Option<BootRecord>,
         beside: Option<BootRecord>,
         watermarks: PathBuf,
-        writers: BTreeMap<String, WriterHandle>,
     ) -> Self {
         Self {
             watermarks,
-            writers,
+            writers: BTreeMap::new(),
             boot_record,
             beside,
             locks: Vec::new(),
@@ -50,19 +51,29 @@ impl BootRecordWriter {
         }
     }
 
+    /// Registers the writer of the file with this name.
+    pub fn add_writer(
+        &mut self,
+        name: String,
+        receive: impl FnOnce(BootRecordSlot) + Send + Sync + 'static,
+    ) {
+        self.writers.insert(name, Box::new(receive));
+    }
+
     /// Writes the boot record of all files on the disk, which already holds this tag, and hands out
     /// its slots. If the boot record cannot be written, the process continues without one, provided
     /// that the old one no longer proves anything.
-    pub(super) fn begin(&mut self, tag: &Tag, incarnations: u64) -> Result<(), KeepError> {
+    pub fn begin(&mut self, tag: &Tag, incarnations: u64) -> Result<(), KeepError> {
         // Drop these handles at the end of this function: a writer ends only after its last handle.
-        let writers = std::mem::take(&mut self.writers);
+        let mut writers = std::mem::take(&mut self.writers);
         let Some(boot_record) = self.boot_record.take() else { return Ok(()) };
-        let mut disk = Files::read(&self.watermarks)?.sequences(incarnations);
+        let files = Inventory::read(&self.watermarks)?;
+        let mut disk = files.counts(incarnations);
         if *tag == Tag::ALONE {
             disk =
                 self.beside.iter().fold(boot_record.with_gone(disk), |disk, it| it.with_gone(disk));
             // I8: or an older disk, on which they can be read, would be refused only for its other chains.
-            disk.extend(unreadable(&self.watermarks)?);
+            disk.extend(files.counts_of_damaged());
         }
         // I8: writes to this file would be missing in the boot record, so a rollback of them would
         // not be noticed.
@@ -83,9 +94,8 @@ impl BootRecordWriter {
                     let slot = slot.with_beside(beside.remove(&name));
                     if name == INCARNATIONS {
                         self.incarnations = Some(slot);
-                    } else if let Some(writer) = writers.get(&name) {
-                        // A writer that has ended writes nothing more.
-                        let _ = writer.prove(slot);
+                    } else if let Some(receive) = writers.remove(&name) {
+                        receive(slot);
                     } else {
                         self.idle.push(slot);
                     }
@@ -105,8 +115,8 @@ impl BootRecordWriter {
 
     /// Notes how often the files of chains that are not served were written while shares were made. After many such writes, the next start
     /// would take them for those of another member.
-    pub(super) fn note_idle(&mut self) -> Result<(), KeepError> {
-        let disk = Files::read(&self.watermarks)?.sequences(0);
+    pub fn note_idle(&mut self) -> Result<(), KeepError> {
+        let disk = Inventory::read(&self.watermarks)?.counts(0);
         for slot in &mut self.idle {
             disk.get(slot.name()).map_or(Ok(()), |seq| slot.note(*seq))?;
         }
@@ -114,7 +124,7 @@ impl BootRecordWriter {
     }
 
     /// Makes boot records anew that were removed, until another process has taken their place.
-    pub(super) async fn keep_in_place(self) {
+    pub async fn keep_in_place(self) {
         loop {
             tokio::time::sleep(RENEWAL).await;
             if let Err(why) = self.locks.iter().try_for_each(watermark::BootRecordLock::renew) {
@@ -125,7 +135,7 @@ impl BootRecordWriter {
     }
 
     /// Notes the new sequence number of the incarnation records, if there is a boot record.
-    pub(super) fn note(&mut self, incarnations: u64) -> io::Result<()> {
+    pub fn note(&mut self, incarnations: u64) -> io::Result<()> {
         self.incarnations.as_mut().map_or(Ok(()), |slot| slot.note(incarnations))
     }
 }
@@ -134,9 +144,6 @@ impl BootRecordWriter {
 mod tests {
     #![allow(clippy::unwrap_used)]
 
-    use tokio::sync::mpsc::unbounded_channel;
-
-    use super::super::writers::{Held, Writer};
     use super::*;
     use crate::types::{Algorithm, ChainId, PublicKey};
 
@@ -149,11 +156,9 @@ mod tests {
         let chain = ChainId::new("test-1").unwrap();
         let key = PublicKey::new(Algorithm::Ed25519, vec![1; 32]).unwrap().id();
         let name = watermark::file_name(&chain, &key);
-        let held = Held::Absent { dir: disk.path().to_owned(), chain: chain.clone(), key };
-        let writer = Writer::start(chain, held, unbounded_channel().0, |_, _| {}).unwrap();
-        let writers = [(name, writer.handle())].into();
         let mut boot_record_writer =
-            BootRecordWriter::new(Some(open()), None, disk.path().to_owned(), writers);
+            BootRecordWriter::new(Some(open()), None, disk.path().to_owned());
+        boot_record_writer.add_writer(name, drop);
         boot_record_writer.begin(&now, 1).unwrap();
         drop(boot_record_writer);
         // All that can be read: the file is not among it.

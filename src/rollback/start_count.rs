@@ -8,10 +8,10 @@ use std::path::PathBuf;
 
 use sha2::{Digest as _, Sha256};
 
-use super::boot_record_places::BootRecordPlaces;
-use super::directory::Home;
-use super::lost_writes::write_note;
+use super::notes::write_note;
+use super::places::BootRecordPlaces;
 use crate::fs::replace_private;
+use crate::home::Home;
 
 /// In `state/`: a random name of the home, which its images share, and the count.
 const NOTE: &str = "last_start";
@@ -38,7 +38,7 @@ impl StartCount {
     }
 
     /// A start in this boot that the disk does not know of.
-    pub fn forgotten(home: &Home, places: &BootRecordPlaces) -> Option<Self> {
+    pub(super) fn forgotten(home: &Home, places: &BootRecordPlaces) -> Option<Self> {
         let name = Self::on_disk(home)?.file_name(home);
         let read = |dir: PathBuf| fs::read_to_string(dir.join(&name)).ok()?.parse().ok();
         let count: u64 = places.all_of_this_user().into_iter().filter_map(read).max()?;
@@ -47,7 +47,7 @@ impl StartCount {
     }
 
     /// Counts a start, at least up to `now`. What the disk had forgotten must be noted before.
-    pub fn count(home: &Home, places: &BootRecordPlaces, now: u64) -> io::Result<()> {
+    pub(super) fn count(home: &Home, places: &BootRecordPlaces, now: u64) -> io::Result<()> {
         let last = Self::on_disk(home).map_or_else(Self::first, Ok)?;
         let next = Self { count: last.count.saturating_add(1).max(now), ..last };
         next.write(home)?;

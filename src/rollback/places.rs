@@ -12,7 +12,7 @@ use rustix::process::geteuid;
 use sha2::{Digest as _, Sha256};
 use tracing::warn;
 
-use super::directory::Home;
+use crate::home::Home;
 
 /// Where the last start had it, in `state/`: commands, and starts by hand, have another environment than a service.
 const NOTE: &str = "witness_dir";
@@ -61,7 +61,7 @@ impl BootRecordPlaces {
 
     /// These, and where another start by this user would have had its own: an old disk may have another note, and a new state has
     /// none.
-    pub fn all_of_this_user(&self) -> BTreeSet<PathBuf> {
+    pub(super) fn all_of_this_user(&self) -> BTreeSet<PathBuf> {
         let usual = usual_places();
         let linked: Vec<PathBuf> = usual.iter().flat_map(|dir| linked_from(dir)).collect();
         self.all().map(Path::to_owned).chain(usual).chain(linked).collect()
@@ -69,7 +69,7 @@ impl BootRecordPlaces {
 
     /// Links an unusual place from a usual one, in memory. A disk from before it was chosen does not name it, and its start would
     /// leave a boot record there that goes on proving a later image.
-    pub fn link_present(&self) {
+    pub(super) fn link_present(&self) {
         let Some(dir) = self.present.as_ref().filter(|dir| !usual_places().contains(*dir)) else {
             return;
         };
@@ -80,7 +80,7 @@ impl BootRecordPlaces {
     }
 
     /// The place of the last start, if another user has made that start: this one cannot invalidate the boot record there.
-    pub fn of_another_user(&self) -> Option<&Path> {
+    pub(super) fn of_another_user(&self) -> Option<&Path> {
         self.closed_to(geteuid().as_raw())
     }
 
@@ -100,7 +100,7 @@ impl BootRecordPlaces {
     }
 
     /// Whether this directory is one of both, also by another path, such as `/var/run` for `/run`.
-    pub fn contains(&self, dir: &Path) -> bool {
+    pub(super) fn contains(&self, dir: &Path) -> bool {
         let id = |path: &Path| path.metadata().map(|it| (it.dev(), it.ino())).ok();
         self.all().any(|own| own == dir || id(own).is_some_and(|own| Some(own) == id(dir)))
     }
@@ -114,7 +114,7 @@ impl BootRecordPlaces {
     }
 
     /// The same if no start has noted any yet.
-    pub fn note_first(&self, home: &Home) {
+    pub(super) fn note_first(&self, home: &Home) {
         if noted(home).is_none() {
             self.note(home);
         }
@@ -201,7 +201,7 @@ fn shared_memory_of(user: u32) -> PathBuf {
     machine_path(&format!("/dev/shm/cosigner-{user}"))
 }
 
-pub fn note_boot_record(home: &Home, dir: &Path) -> io::Result<()> {
+pub(super) fn note_boot_record(home: &Home, dir: &Path) -> io::Result<()> {
     if noted(home).is_some_and(|noted| noted == dir) {
         return Ok(());
     }

@@ -1,195 +1,215 @@
-//! Decides at the start whether this node's disk is current (I8): the boot record proves it, or
-//! state recovery must.
+//! The verdict at the start of a cluster member (I8): a boot record proves its disk, or state
+//! recovery must.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::collections::BTreeMap;
 
+use cosigner_core::recovery::UnconfiguredChain;
+use cosigner_core::state_current::{DiskAtStart, Holders, Start};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 use tracing::{info, warn};
 
-use super::error::{KeepError, NodeError};
-use super::lone_disk::{LoneBootRecords, open_lone};
-use super::watermark_files::Files;
+use super::OpenDisk;
+use super::boot_record_writer::BootRecordWriter;
+use super::error::RollbackError;
+use super::inventory::keys_of;
+use super::member::{MemberEvidence, open};
+use super::places::BootRecordPlaces;
+use super::watermarks::Watermarks;
 use crate::config::NodeSettings;
 use crate::home::{
-    BootRecordPlaces, Home, LoadedChain, LoadedWatermark, Membership, StoredIncarnations,
+    Home, IncarnationStore, LoadedChain, LoadedWatermark, Membership, StoredIncarnations,
 };
-use crate::signing::UnconfiguredChain;
-use crate::types::{ChainId, Incarnation, KeyId, Threshold, name_members};
+use crate::types::{ChainId, Incarnation, Threshold, name_members};
 use crate::watermark::{self, BootId, BootRecord, BootRecordError, Sharing, Unproven};
-use cosigner_core::state_current::{DiskAtStart, Holders, Start};
 
-/// What the start knows before it asks the other members.
-pub(super) struct Found {
-    pub(super) boot_record: Option<BootRecord>,
-    /// The boot record of the last start, if that was in another place.
-    pub(super) earlier: Option<BootRecord>,
-    /// Whether the disk is current, or the other members must be asked.
-    pub(super) start: Start,
-    pub(super) is_never_restored: bool,
-    /// Whether a boot record says that this disk has gone back.
-    pub(super) refuted: bool,
-    /// Watermark files of chains that are not in the settings.
-    pub(super) unconfigured_chains: Vec<UnconfiguredChain>,
+/// The disk of a starting member, judged but not yet written.
+pub struct MemberStart {
+    home: Home,
+    places: BootRecordPlaces,
+    evidence: MemberEvidence,
+    start: Start,
+    /// Whether a boot record shows that the disk was rolled back.
+    is_contradicted: bool,
+    unconfigured_chains: Vec<UnconfiguredChain>,
 }
 
-impl Found {
-    /// Checks a home's disk against its boot record. Writes nothing.
-    pub(super) fn of(
+impl MemberStart {
+    /// Reaches the verdict. Writes no watermark and nothing to the database.
+    pub fn judge(
         home: &Home,
-        node: Option<&NodeSettings>,
-        membership: Option<&Membership>,
-        places: &BootRecordPlaces,
+        node: &NodeSettings,
+        membership: &Membership,
         chains: &BTreeMap<ChainId, LoadedChain>,
-    ) -> Result<Self, NodeError> {
-        let watermarks = home.watermarks();
-        if let Some(membership) = membership {
-            let is_never_restored = node.is_some_and(|node| node.disk_is_never_restored);
-            return Self::of_member(membership, places, &watermarks, chains, is_never_restored);
-        }
-        let keys = chains.iter().map(|(id, chain)| (id.clone(), chain.public_key.id())).collect();
-        let (LoneBootRecords { present: boot_record, earlier }, state_current) =
-            open_lone(places, &keys, home)?;
-        let unconfigured_chains = Files::read(&watermarks)?.unconfigured_chains(chains);
-        let start = Start::StateCurrent(state_current);
-        Ok(Self {
-            boot_record,
-            earlier,
-            start,
-            is_never_restored: false,
-            refuted: false,
-            unconfigured_chains,
-        })
+    ) -> Result<Self, RollbackError> {
+        let places = BootRecordPlaces::of(home, node.witness_dir.as_deref());
+        let is_never_restored = node.disk_is_never_restored;
+        // The commands that a refusal names have to see the same boot record.
+        let judged = Self::judge_in(home, places.clone(), membership, chains, is_never_restored)
+            .inspect_err(|_| places.note_first(home))?;
+        disown_forgotten_boot_records(&places, membership)?;
+        Ok(judged)
     }
 
-    /// Checks a member's disk against its boot record. Writes nothing.
-    fn of_member(
+    fn judge_in(
+        home: &Home,
+        places: BootRecordPlaces,
         membership: &Membership,
-        places: &BootRecordPlaces,
-        watermarks: &Path,
         chains: &BTreeMap<ChainId, LoadedChain>,
         is_never_restored: bool,
-    ) -> Result<Self, NodeError> {
-        // Find state that this member has lost: only its peers can tell what it signed.
+    ) -> Result<Self, RollbackError> {
         let incarnations = &membership.incarnations;
-        let files = Files::read(watermarks)?;
-        let mut lost = incarnations.lost;
-        for (chain, loaded) in chains {
-            match loaded.watermark {
-                LoadedWatermark::Whole(..) => continue,
-                // `state rejoin` has made this state, without any.
-                LoadedWatermark::Absent if incarnations.lost => {
-                    info!(%chain, "asking the other cosigners for the watermark");
-                }
-                _ => {
-                    warn!(%chain, "the watermark is damaged or missing: asking the other cosigners for it");
-                }
-            }
-            lost = true;
-        }
-        // Open the boot records of this start and of the last one.
-        check_same_user(places)?;
-        let owner = membership.name().0;
-        let open_in = |dir: &Option<PathBuf>| match dir {
-            Some(dir) => open(dir, &owner),
-            None => Ok(None),
-        };
-        let (boot_record, earlier) = (open_in(&places.present)?, open_in(&places.earlier)?);
-        share_keys(boot_record.as_ref(), chains, membership.cluster.members_hash().0)?;
-        // Decide who vouches for the disk: the operator, the boot record, or only the peers.
+        let is_lost = has_lost_state(incarnations, chains);
+        let evidence = MemberEvidence::read(home, &places, membership.name())?;
+        let here = evidence.here.as_ref();
+        share_keys(here, chains, membership.cluster.members_hash().0)?;
+
         let disk = DiskAtStart {
-            boot: BootId::present().ok(),
-            here: boot_record.as_ref().and_then(BootRecord::content),
-            earlier: earlier.as_ref().and_then(BootRecord::content),
-            tag: incarnations.tag,
-            writes: files.sequences(incarnations.seq),
-            is_lost: lost,
+            is_lost,
             is_replacement: incarnations.lost && membership.identity.pin() != membership.name(),
-            has_damaged: files.has_damaged,
-            is_refuted: incarnations.refuted,
-            is_vouched_for: incarnations.trusted.is_some(),
             // Within one boot the boot record decides, so there must be a place for one.
             never_restored_since: incarnations
                 .proven_in
-                .filter(|_| is_never_restored && boot_record.is_some()),
+                .filter(|_| is_never_restored && here.is_some()),
+            ..evidence.disk(incarnations)
         };
         let start = disk.start(&holders(membership));
-        // Say what was decided.
-        if !disk.is_proven() && !lost {
-            say_why_unproven(membership, &disk, boot_record.as_ref());
+        let is_contradicted = disk.contradiction().is_some();
+
+        if !disk.is_proven() && !is_lost {
+            say_why_unproven(membership, &disk, here);
         }
         say_who_vouched(incarnations, disk.is_proven());
-        if is_never_restored
-            && matches!(start, Start::StateRecovery(it) if !it.is_operator_trusted())
-        {
-            let why = match boot_record {
-                None => "it needs a place for the witness: set [node] witness_dir",
-                Some(_) => {
-                    "nothing proves that this disk is current; it counts again after the other cosigners have answered"
-                }
-            };
-            warn!(why, "disk_is_never_restored does not count for this start");
+        if is_never_restored {
+            say_if_setting_is_ignored(start, here);
         }
-        let refuted = disk.contradiction().is_some();
-        let unconfigured_chains = files.unconfigured_chains(chains);
-        Ok(Self { boot_record, earlier, start, is_never_restored, refuted, unconfigured_chains })
+
+        let unconfigured_chains = evidence.files.unconfigured_chains(&keys_of(chains));
+        let home = home.clone();
+        Ok(Self { home, places, evidence, start, is_contradicted, unconfigured_chains })
     }
 
-    /// Invalidates boot records before this member answers or writes anything (I8). A boot record
-    /// in another place will miss everything from now on. The one here will too, unless this start
-    /// is already known to be current.
-    pub(super) fn disown_boot_records(&self) -> Result<(), KeepError> {
-        let here =
-            self.boot_record.as_ref().filter(|_| matches!(self.start, Start::StateRecovery(_)));
-        self.earlier.iter().chain(here).try_for_each(BootRecord::disown).map_err(KeepError::from)
-    }
+    /// Records the verdict, then marks the keys that this start leaves out. Returns the disk and the
+    /// incarnation of this process.
+    pub fn open(
+        self,
+        membership: &Membership,
+        store: &mut IncarnationStore,
+    ) -> Result<(OpenDisk, Incarnation), RollbackError> {
+        let Self { home, places, evidence, start, is_contradicted, mut unconfigured_chains } = self;
+        let MemberEvidence { here, earlier, .. } = evidence;
+        if is_contradicted {
+            store.refute().map_err(RollbackError::keep)?;
+        }
 
-    /// The watermarks of chains that this start does not serve, though this node has their keys: who knows what another signer
-    /// signs with them meanwhile?
-    pub(super) fn unserved_files(
-        &self,
-        membership: Option<&Membership>,
-    ) -> BTreeSet<(ChainId, KeyId)> {
-        // A member has files of keys that it never had a share of, from the others: the list names those.
-        let has_key = |file: &&UnconfiguredChain| {
-            let Some(membership) = membership else { return true };
-            let listed = membership.cluster.keys().get(&file.chain);
-            let split =
-                listed.filter(|it| it.threshold.is_some() && it.public_key.id() == file.key);
-            let Some(split) = split else { return true };
-            // Its first share may be stored, and not in force yet.
-            let is_holder = split.verifying_shares.contains_key(&membership.me);
-            let shares = membership.shares.unserved.get(&file.chain).into_iter();
-            let mut held = shares.flat_map(|shares| shares.held.keys());
-            held.any(|held| is_holder || held.number <= split.generation)
+        // A boot record in another place will miss every write from now on. So will the one here,
+        // until state recovery has ended.
+        disown(earlier.as_ref())?;
+        if matches!(start, Start::StateRecovery(_)) {
+            disown(here.as_ref())?;
+        }
+        let incarnation = begin_incarnation(start, membership.incarnations.own, store)?;
+
+        let watermarks = match start {
+            Start::StateCurrent(_) => Watermarks::of_proven_disk(&home),
+            Start::StateRecovery(_) => Watermarks::after_verdict(&home),
         };
-        let files = self.unconfigured_chains.iter().filter(has_key);
-        files.map(|file| (file.chain.clone(), file.key)).collect()
+        for file in &mut unconfigured_chains {
+            if file.record.state().is_active() && has_key(membership, file) {
+                // A process that dies after the mark must leave no proof of the disk from before it.
+                here.iter().try_for_each(BootRecord::disown).map_err(RollbackError::keep)?;
+                watermarks.leave_out(file, false)?;
+            }
+        }
+
+        let boot_record = BootRecordWriter::new(here, None, home.watermarks());
+        Ok((OpenDisk { start, watermarks, unconfigured_chains, boot_record, places }, incarnation))
     }
+}
+
+fn disown(boot_record: Option<&BootRecord>) -> Result<(), RollbackError> {
+    boot_record.map_or(Ok(()), BootRecord::disown).map_err(RollbackError::keep)
+}
+
+/// Whether only the peers can tell what this member has signed.
+fn has_lost_state(
+    incarnations: &StoredIncarnations,
+    chains: &BTreeMap<ChainId, LoadedChain>,
+) -> bool {
+    let mut is_lost = incarnations.lost;
+    for (chain, loaded) in chains {
+        match loaded.watermark {
+            LoadedWatermark::Whole(..) => continue,
+            // `state rejoin` has made this state, without any.
+            LoadedWatermark::Absent if incarnations.lost => {
+                info!(%chain, "asking the other cosigners for the watermark");
+            }
+            _ => {
+                warn!(%chain, "the watermark is damaged or missing: asking the other cosigners for it");
+            }
+        }
+        is_lost = true;
+    }
+    is_lost
+}
+
+/// A process whose disk is known to be current keeps the last incarnation.
+fn begin_incarnation(
+    start: Start,
+    own: Incarnation,
+    store: &mut IncarnationStore,
+) -> Result<Incarnation, RollbackError> {
+    let Start::StateRecovery(must_ask) = start else { return Ok(own) };
+    // Each state recovery needs a new one, above all that this disk has recorded.
+    let next = next_incarnation(own.number.saturating_add(1))?;
+    let begun = match must_ask.is_operator_trusted() {
+        true => store.begin_operator_trusted(next),
+        false => store.begin(next),
+    };
+    begun.map_err(RollbackError::keep)?;
+    Ok(next)
+}
+
+/// Whether this member could sign with the key of a watermark. It also keeps, for its peers, the
+/// watermarks of keys of which it never had a share.
+fn has_key(membership: &Membership, file: &UnconfiguredChain) -> bool {
+    let listed = membership.cluster.keys().get(&file.chain);
+    let split = listed.filter(|it| it.threshold.is_some() && it.public_key.id() == file.key);
+    let Some(split) = split else { return true };
+
+    // Its first share may be stored, and not in force yet.
+    let is_holder = split.verifying_shares.contains_key(&membership.me);
+    let shares = membership.shares.unserved.get(&file.chain).into_iter();
+    let mut held = shares.flat_map(|shares| shares.held.keys());
+    held.any(|held| is_holder || held.number <= split.generation)
 }
 
 /// Invalidates this member's boot records in places that its state does not name, as after `state rejoin`. They miss everything from
 /// now on, and would prove an image from the start that wrote them (I8). Later starts can do the same with that of this one.
-pub(super) fn disown_forgotten_boot_records(
+fn disown_forgotten_boot_records(
     places: &BootRecordPlaces,
     membership: &Membership,
-) -> Result<(), NodeError> {
+) -> Result<(), RollbackError> {
     places.link_present();
-    let owner = membership.name().0;
+    let name = membership.name();
     for dir in places.all_of_this_user() {
-        if BootRecord::is_in(&dir, &owner) && !places.contains(&dir) {
-            open(&dir, &owner)?.iter().try_for_each(BootRecord::disown).map_err(KeepError::from)?;
+        if BootRecord::is_in(&dir, &name.0) && !places.contains(&dir) {
+            disown(open(&dir, name)?.as_ref())?;
         }
     }
     Ok(())
 }
 
-/// I8: a member goes on only where it can invalidate the boot record of its last start.
-pub(super) fn check_same_user(places: &BootRecordPlaces) -> Result<(), NodeError> {
-    places
-        .of_another_user()
-        .map_or(Ok(()), |dir| Err(NodeError::StartedByAnotherUser(dir.to_owned())))
+fn say_if_setting_is_ignored(start: Start, here: Option<&BootRecord>) {
+    if matches!(start, Start::StateRecovery(it) if !it.is_operator_trusted()) {
+        let why = match here {
+            None => "it needs a place for the witness: set [node] witness_dir",
+            Some(_) => {
+                "nothing proves that this disk is current; it counts again after the other cosigners have answered"
+            }
+        };
+        warn!(why, "disk_is_never_restored does not count for this start");
+    }
 }
 
 /// Who can have signed, as this member's disk knows.
@@ -268,52 +288,41 @@ fn share_keys(
     boot_record: Option<&BootRecord>,
     chains: &BTreeMap<ChainId, LoadedChain>,
     cluster: [u8; 32],
-) -> Result<(), NodeError> {
+) -> Result<(), RollbackError> {
     let Some(boot_record) = boot_record else { return Ok(()) };
     for (chain, loaded) in chains {
         let name = watermark::file_name(chain, &loaded.public_key.id());
         if let Err(why @ BootRecordError::InUse { .. }) =
             boot_record.lock_file(&name, Sharing::MembersOf(cluster))
         {
-            return Err(NodeError::Running(why));
+            return Err(RollbackError::Running(why));
         }
     }
     Ok(())
 }
 
 /// A new incarnation above every one that this disk knows of.
-pub(super) fn next_incarnation(number: u64) -> Result<Incarnation, NodeError> {
+pub fn next_incarnation(number: u64) -> Result<Incarnation, getrandom::Error> {
     let mut id = [0; 16];
     SysRng.try_fill_bytes(&mut id)?;
     Ok(Incarnation { number, id })
 }
 
-/// Opens the boot record, if one can be kept. Refuses if another process holds it: this home is
-/// then a copy, and must not supersede the process that runs (I8).
-pub(super) fn open(dir: &Path, owner: &[u8; 32]) -> Result<Option<BootRecord>, NodeError> {
-    match BootRecord::open(dir, owner) {
-        Ok(boot_record) => Ok(Some(boot_record)),
-        Err(why @ BootRecordError::InUse { .. }) => Err(NodeError::Running(why)),
-        Err(why) => {
-            info!(%why, "no witness can be kept: every start asks the other cosigners");
-            Ok(None)
-        }
-    }
-}
-
 #[cfg(test)]
 pub(super) mod tests {
     use std::fs;
+    use std::path::Path;
 
     use super::*;
     use crate::home::StoredShares;
     use crate::protocol::{Certificates, Identity};
+    use crate::signing::tests::starts::{proven, unproven};
     use crate::store::Store;
-    use crate::types::{Cluster, Member, MemberId, UnixMillis};
+    use crate::types::{Cluster, KeyId, Member, MemberId, UnixMillis};
     use crate::watermark::WatermarkFile;
     use crate::watermark::{Record, Tag, file_name};
 
-    pub(in crate::node) fn membership(dir: &Path) -> Membership {
+    pub(crate) fn membership(dir: &Path) -> Membership {
         let [me, other] = [1, 2].map(|id| MemberId::new(id).unwrap());
         let (identity, others) = (Identity::generate().unwrap(), Identity::generate().unwrap());
         let member = |id: MemberId, identity: &Identity| Member {
@@ -356,19 +365,20 @@ pub(super) mod tests {
     fn a_damaged_file_of_a_chain_in_no_settings_is_lost_state_where_nothing_proves_the_disk() {
         let dir = tempfile::tempdir().unwrap();
         let membership = membership(dir.path());
-        let watermarks = dir.path().join("watermarks");
-        fs::create_dir(&watermarks).unwrap();
+        let home = Home::new(dir.path());
+        let watermarks = home.watermarks();
+        fs::create_dir_all(&watermarks).unwrap();
         let (chain, key) = (ChainId::new("dormant-1").unwrap(), KeyId::from_bytes([8; 32]));
         let record = Record::never_signed(UnixMillis(1));
         WatermarkFile::create(&watermarks, &chain, &key, &record).unwrap();
         let found = |membership: &Membership| {
             let places = BootRecordPlaces::default();
             let chains = BTreeMap::new();
-            Found::of_member(membership, &places, &watermarks, &chains, false).unwrap()
+            MemberStart::judge_in(&home, places, membership, &chains, false).unwrap()
         };
         let whole = found(&membership);
         assert!(matches!(whole.start, Start::StateRecovery(it) if !it.is_lost()));
-        assert_eq!(whole.unconfigured_chains.len(), 1);
+        assert_eq!(whole.evidence.files.readable.len(), 1);
 
         fs::write(watermarks.join(file_name(&chain, &key)), b"").unwrap();
         let damaged = found(&membership);
@@ -382,15 +392,16 @@ pub(super) mod tests {
     fn what_has_spoken_against_a_disk_outlives_a_boot_and_the_setting() {
         let dir = tempfile::tempdir().unwrap();
         let memory = tempfile::tempdir_in("/dev/shm").unwrap();
-        let watermarks = dir.path().join("watermarks");
-        fs::create_dir(&watermarks).unwrap();
+        let home = Home::new(dir.path());
+        fs::create_dir_all(home.watermarks()).unwrap();
         let mut membership = membership(dir.path());
         let places = BootRecordPlaces { present: Some(memory.path().to_owned()), earlier: None };
         let owner = membership.name().0;
         let boot_record = || BootRecord::open(memory.path(), &owner).unwrap();
         let mut is_operator_trusted = |tag: Option<Tag>, proven_in: Option<BootId>| {
             (membership.incarnations.tag, membership.incarnations.proven_in) = (tag, proven_in);
-            let found = Found::of_member(&membership, &places, &watermarks, &BTreeMap::new(), true);
+            let found =
+                MemberStart::judge_in(&home, places.clone(), &membership, &BTreeMap::new(), true);
             matches!(found.unwrap().start, Start::StateRecovery(it) if it.is_operator_trusted())
         };
         let (tag, earlier) = (Some(Tag([1; 16])), Some(BootId([9; 16])));
@@ -406,5 +417,27 @@ pub(super) mod tests {
         );
         drop(boot_record().begin(&Tag::NOBODYS, &BTreeMap::new()).unwrap());
         assert!(!is_operator_trusted(tag, earlier), "an image from before this boot's first start");
+    }
+
+    #[test]
+    fn a_recovery_begins_an_incarnation_above_all_before_and_a_proven_start_keeps_its_own() {
+        let dir = tempfile::tempdir().unwrap();
+        let Membership { cluster, state, certificates, incarnations, .. } = membership(dir.path());
+        let must_ask = unproven(cluster.signers(), false);
+        let mut store = IncarnationStore::new(state.clone(), &incarnations);
+        let mut start = |start, own| begin_incarnation(start, own, &mut store).unwrap();
+        let stored = || crate::home::read_incarnations(&state, &certificates).unwrap().own;
+
+        let own = incarnations.own;
+        assert_eq!(start(proven(), own), own);
+        let first = start(must_ask, own);
+        assert_eq!(first.number, own.number + 1);
+        assert_eq!(stored(), first, "on the disk before anybody is asked");
+
+        // It has died before it was proven.
+        let second = start(must_ask, stored());
+        assert_eq!((second.number, stored()), (first.number + 1, second));
+        // Of two copies of one disk neither can be taken for the other.
+        assert_ne!(start(must_ask, own).id, first.id);
     }
 }

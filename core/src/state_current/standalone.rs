@@ -1,0 +1,216 @@
+//! The verdict on the disk of a standalone signer (I8). Pure functions.
+//!
+//! A standalone signer has no peers to ask, so it trusts its disk unless something on its machine
+//! contradicts it. Each watermark file counts its writes, and a file is *stale* if it has fewer than
+//! the evidence requires. Boot records vanish at a reboot, so a stale file is also noted on the disk.
+//! It stays stale until `state raise` gives it a count above the note.
+//!
+//! The limit: a disk that is restored across a reboot leaves no evidence, except in its own history.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Rollback, StateCurrent, Verdict};
+use crate::types::{ChainId, KeyId, UnixMillis};
+use crate::watermark::{FileCondition, Stored, Unproven, file_name, sequence_at};
+
+/// More writes than any single change of a key's state takes.
+const MAX_WRITES_PER_CHANGE: u64 = 8;
+
+/// How often each watermark file was written, by file name.
+pub type WriteCounts = BTreeMap<String, u64>;
+
+/// The evidence about a standalone signer's disk, read before anything is written to it.
+#[derive(Debug, Default)]
+pub struct StandaloneDisk {
+    /// The keys of the chains in the settings.
+    pub served: BTreeMap<ChainId, KeyId>,
+    /// Every watermark file that can be read.
+    pub files: Vec<Stored>,
+    /// The highest counts in the boot records of this boot. Read these before `files`, because a
+    /// running process writes in the opposite order.
+    pub seen: WriteCounts,
+    /// The counts that earlier verdicts have noted on the disk.
+    pub noted: WriteCounts,
+    /// The served chains with which a start has run in this boot.
+    pub started: BTreeSet<ChainId>,
+    /// The files that are older than the history beside them.
+    pub behind_history: BTreeSet<String>,
+    /// Whether the disk is from before a start in this boot. Any of its files may then be stale,
+    /// even one that this start did not serve.
+    pub lacks_a_start: bool,
+}
+
+impl StandaloneDisk {
+    /// The verdict. Only the served chains count, because the others sign nothing.
+    pub fn verdict(&self) -> Verdict {
+        match self.start() {
+            Err(stale) => Verdict::RolledBack(Rollback::Watermarks(stale)),
+            Ok(_) if self.served.keys().eq(&self.started) => Verdict::Current,
+            Ok(_) => Verdict::Unverified { except: self.started.clone() },
+        }
+    }
+
+    /// The receipt that a start needs. Fails with the served chains whose files are stale.
+    pub fn start(&self) -> Result<StateCurrent, BTreeMap<ChainId, Unproven>> {
+        StateCurrent::alone(&self.served, &self.required(), &self.counts())
+    }
+
+    /// What `state raise` may assume about the file of a key, if that is not damaged.
+    pub fn condition_of(&self, chain: &ChainId, key: &KeyId) -> FileCondition {
+        if self.start().is_err_and(|stale| stale.contains_key(chain)) {
+            FileCondition::RolledBack
+        } else if self.seen.get(&file_name(chain, key)).is_some_and(|count| *count > 0) {
+            FileCondition::Current
+        } else {
+            FileCondition::Unverified
+        }
+    }
+
+    /// What has to be noted on the disk, so that this verdict outlasts a reboot.
+    pub fn notes(&self) -> WriteCounts {
+        // Another home on this machine may have a key that is handed over here. But a stale staged
+        // key would be activated a second time.
+        let is_own = |file: &&Stored| {
+            self.lacks_a_start || file.record.state().is_active() || file.record.awaits_begin()
+        };
+        let served = self.served.iter().map(|(chain, key)| file_name(chain, key));
+        self.stale(served.chain(self.files.iter().filter(is_own).map(Stored::file_name)))
+    }
+
+    /// What has to be noted before these files are changed, so that the stale ones stay stale.
+    pub fn notes_before_change(&self, names: impl IntoIterator<Item = String>) -> WriteCounts {
+        let stale = self.stale(names).into_iter();
+        stale.map(|(name, count)| (name, count.saturating_add(MAX_WRITES_PER_CHANGE))).collect()
+    }
+
+    /// A count above that of every copy of a file. Only the operator's word that the new watermark
+    /// is above every signature justifies it.
+    pub fn count_above_every_copy(&self, chain: &ChainId, key: &KeyId, now: UnixMillis) -> u64 {
+        self.required().remove(&file_name(chain, key)).unwrap_or(0).max(sequence_at(now))
+    }
+
+    /// The count that each file needs in order not to be stale.
+    pub fn required(&self) -> WriteCounts {
+        let suspect = self.counts().into_iter();
+        let suspect = suspect
+            .filter(|(name, _)| self.lacks_a_start || self.behind_history.contains(name))
+            .map(|(name, count)| (name, count.saturating_add(MAX_WRITES_PER_CHANGE)));
+
+        let mut required = self.noted.clone();
+        for (name, count) in self.seen.clone().into_iter().chain(suspect) {
+            let highest = required.entry(name).or_default();
+            *highest = count.max(*highest);
+        }
+        required
+    }
+
+    /// The required counts of those of these files that are stale or missing.
+    fn stale(&self, names: impl IntoIterator<Item = String>) -> WriteCounts {
+        let (required, counts) = (self.required(), self.counts());
+        let if_stale = |name: String| {
+            let count = required.get(&name).filter(|count| counts.get(&name) < Some(count))?;
+            Some((name, *count))
+        };
+        names.into_iter().filter_map(if_stale).collect()
+    }
+
+    fn counts(&self) -> WriteCounts {
+        self.files.iter().map(|file| (file.file_name(), file.seq)).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::watermark::{Event, Record, transition};
+
+    const KEY: KeyId = KeyId::from_bytes([8; 32]);
+
+    fn chain(name: &str) -> ChainId {
+        ChainId::new(name).unwrap()
+    }
+
+    fn name(of: &str) -> String {
+        file_name(&chain(of), &KEY)
+    }
+
+    /// Serves `served`. `unserved` is still active, and `exported` is handed over. Each file has 100 writes.
+    fn disk() -> StandaloneDisk {
+        let active = Record::never_signed(UnixMillis(1));
+        let exported = transition(Some(&active), Event::HandOver, UnixMillis(1)).unwrap();
+        let file = |name, record: &Record| Stored {
+            chain: chain(name),
+            key: KEY,
+            seq: 100,
+            record: record.clone(),
+        };
+        StandaloneDisk {
+            served: [(chain("served"), KEY)].into(),
+            files: vec![
+                file("served", &active),
+                file("unserved", &active),
+                file("exported", exported.record()),
+            ],
+            ..StandaloneDisk::default()
+        }
+    }
+
+    /// The disk after its notes were stored and the machine was rebooted.
+    fn rebooted(before: &StandaloneDisk) -> StandaloneDisk {
+        StandaloneDisk { noted: before.notes(), ..disk() }
+    }
+
+    #[test]
+    fn only_a_start_in_this_boot_proves_a_standalone_disk() {
+        let served = chain("served");
+        let written = StandaloneDisk { seen: [(name("served"), 100)].into(), ..disk() };
+        let started = StandaloneDisk { started: [served.clone()].into(), ..disk() };
+
+        assert!(disk().start().is_ok() && !disk().verdict().proves(&served));
+        assert!(!written.verdict().proves(&served));
+        assert_eq!(started.verdict(), Verdict::Current);
+        assert_eq!(disk().condition_of(&served, &KEY), FileCondition::Unverified);
+        assert_eq!(written.condition_of(&served, &KEY), FileCondition::Current);
+    }
+
+    #[test]
+    fn each_kind_of_evidence_refuses_a_standalone_disk_until_it_is_raised() {
+        let served = chain("served");
+        for evidence in [
+            StandaloneDisk { seen: [(name("served"), 101)].into(), ..disk() },
+            StandaloneDisk { behind_history: [name("served")].into(), ..disk() },
+            StandaloneDisk { lacks_a_start: true, ..disk() },
+        ] {
+            let mut later = rebooted(&evidence);
+            for disk in [&evidence, &later] {
+                assert!(matches!(disk.verdict(), Verdict::RolledBack(_)), "{disk:?}");
+                assert_eq!(disk.condition_of(&served, &KEY), FileCondition::RolledBack);
+            }
+
+            later.files[0].seq = later.count_above_every_copy(&served, &KEY, UnixMillis(0));
+            assert!(later.start().is_ok(), "{later:?}");
+        }
+    }
+
+    #[test]
+    fn a_handed_over_file_is_noted_only_if_the_whole_disk_is_known_to_be_older() {
+        let all = ["served", "unserved", "exported"].map(name);
+        let noted = |disk: StandaloneDisk| all.clone().map(|name| disk.notes().contains_key(&name));
+        let seen = all.clone().map(|name| (name, 101)).into();
+
+        assert_eq!(noted(disk()), [false; 3]);
+        assert_eq!(noted(StandaloneDisk { seen, ..disk() }), [true, true, false]);
+        assert_eq!(noted(StandaloneDisk { lacks_a_start: true, ..disk() }), [true; 3]);
+    }
+
+    #[test]
+    fn a_change_does_not_hide_that_a_file_is_stale() {
+        let before = StandaloneDisk { seen: [(name("served"), 101)].into(), ..disk() };
+        let noted = before.notes_before_change([name("served"), name("unserved")]);
+        assert_eq!(noted.keys().collect::<Vec<_>>(), [&name("served")]);
+
+        let mut after = StandaloneDisk { noted, ..disk() };
+        after.files[0].seq += MAX_WRITES_PER_CHANGE;
+        assert!(after.start().is_err());
+    }
+}

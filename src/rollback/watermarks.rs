@@ -1,0 +1,308 @@
+//! Opens watermark files for writing. Nothing else in the program may: see `clippy.toml`.
+//!
+//! A file that may be a stale copy continues its write count above the present time. Every earlier
+//! copy then has a lower count, however often it was written, so no boot record proves it (I8).
+
+#![expect(clippy::disallowed_methods, reason = "a `Watermarks` exists only after a verdict")]
+
+use std::path::PathBuf;
+
+use cosigner_core::recovery::UnconfiguredChain;
+use tracing::info;
+
+use super::error::{KeepError, RollbackError};
+use super::now;
+use crate::home::{Home, LoadedWatermark};
+use crate::types::{ChainId, KeyId};
+use crate::watermark::{
+    BootRecordSlot, Event, Fault, FileError, Opened, ReadFile, Record, Repair, Transition,
+    WatermarkFile, Watermarked, list, sequence_at, transition,
+};
+
+/// Write access to the watermarks of a home whose verdict has been recorded.
+#[derive(Clone, Debug)]
+pub struct Watermarks {
+    dir: PathBuf,
+    /// Whether a boot record has proven every file.
+    is_proven: bool,
+}
+
+/// Creates the watermark of a new home, which has nothing that could have been rolled back.
+pub fn create_first_watermark(
+    home: &Home,
+    chain: &ChainId,
+    key: &KeyId,
+    record: &Record,
+) -> Result<(), FileError> {
+    let dir = home.watermarks();
+    if !list(&dir)?.is_empty() {
+        return Err(FileError { path: dir, fault: Fault::Exists });
+    }
+    WatermarkFile::create(&dir, chain, key, record)
+}
+
+impl Watermarks {
+    pub(super) fn after_verdict(home: &Home) -> Self {
+        Self { dir: home.watermarks(), is_proven: false }
+    }
+
+    pub(super) fn of_proven_disk(home: &Home) -> Self {
+        Self { dir: home.watermarks(), is_proven: true }
+    }
+
+    /// Opens the file of a served chain, and returns its record and the receipt for it. A damaged or
+    /// missing file has no receipt: it gets its record from state recovery (I2).
+    pub fn open(
+        &self,
+        chain: &ChainId,
+        key: KeyId,
+        loaded: LoadedWatermark,
+    ) -> Result<(WritableWatermark, Option<Record>, Option<Watermarked>), FileError> {
+        let (state, record, receipt) = match loaded {
+            LoadedWatermark::Whole(file) => {
+                let (file, record, receipt) = begin(file, !self.is_proven)?;
+                (FileState::Open(Box::new(file)), Some(record), Some(receipt))
+            }
+            LoadedWatermark::Damaged { best, repair } => (FileState::Damaged(repair), best, None),
+            LoadedWatermark::Absent => {
+                let (dir, chain) = (self.dir.clone(), chain.clone());
+                (FileState::Absent { dir, chain, key }, None, None)
+            }
+        };
+        Ok((WritableWatermark(Some(state)), record, receipt))
+    }
+
+    /// Creates a file. Its count starts at the present time, so that the file of another member does
+    /// not fit this member's boot record.
+    pub fn create(&self, chain: &ChainId, key: &KeyId, record: &Record) -> Result<(), FileError> {
+        self.create_after(chain, key, record, sequence_at(now()))
+    }
+
+    /// Changes a file that is not open.
+    pub fn commit(&self, chain: &ChainId, key: &KeyId, next: &Transition) -> Result<(), FileError> {
+        let (mut file, ..) = WatermarkFile::open(&self.dir, chain, key)?;
+        file.commit(next).map(drop)
+    }
+
+    /// Stores what state recovery has found for a chain that is not in the settings.
+    pub fn store_learnt(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        learnt: &Transition,
+    ) -> Result<(), KeepError> {
+        let next = |own: Option<&Record>, is_damaged| {
+            transition(own, Event::StoreUnserved { learnt, is_damaged }, now())
+        };
+        match WatermarkFile::open_for_recovery(&self.dir, chain, key) {
+            Ok(Opened::Whole(file)) => {
+                let (mut file, own, _) = begin(file, true)?;
+                file.commit(&next(Some(&own), false)?)?;
+            }
+            Ok(Opened::Damaged { best, mend: repair }) => {
+                repair.commit(&next(best.as_ref(), true)?, sequence_at(now()))?;
+            }
+            Err(FileError { fault: Fault::Missing, .. }) => {
+                self.create(chain, key, learnt.record())?;
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(())
+    }
+
+    /// Marks an active key as left out, because another signer may use it from now on. A file that
+    /// is known to be stale keeps its low count, and so stays stale.
+    pub(super) fn leave_out(
+        &self,
+        unserved: &mut UnconfiguredChain,
+        is_stale: bool,
+    ) -> Result<(), RollbackError> {
+        let UnconfiguredChain { chain, key, .. } = &*unserved;
+        info!(%chain, "not in cosigner.toml: counts as handed over to another signer");
+
+        let (mut file, record, _) = begin(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
+        let next = transition(Some(&record), Event::LeaveOut, now());
+        file.commit(&next.map_err(RollbackError::keep)?)?;
+        unserved.record = file.record().clone();
+        Ok(())
+    }
+
+    /// Writes a file once more, if it exists, so that every earlier copy has a lower count. The count
+    /// does not jump to the present time: this user may not see a boot record that refutes the disk.
+    pub(super) fn rewrite(&self, chain: &ChainId, key: &KeyId) -> Result<(), FileError> {
+        match WatermarkFile::read(&self.dir, chain, key) {
+            Err(FileError { fault: Fault::Missing, .. }) => Ok(()),
+            file => file?.begin().map(drop),
+        }
+    }
+
+    pub(super) fn create_after(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        record: &Record,
+        count: u64,
+    ) -> Result<(), FileError> {
+        WatermarkFile::create_after(&self.dir, chain, key, record, count)
+    }
+
+    pub(super) fn replace(
+        &self,
+        chain: &ChainId,
+        key: &KeyId,
+        next: &Transition,
+        count: u64,
+    ) -> Result<(), FileError> {
+        WatermarkFile::replace(&self.dir, chain, key, next, count)
+    }
+}
+
+fn begin(
+    file: ReadFile,
+    counts_from_now: bool,
+) -> Result<(WatermarkFile, Record, Watermarked), FileError> {
+    if counts_from_now { file.begin_after(now()) } else { file.begin() }
+}
+
+/// The watermark file of a served chain. Empty after a repair or creation has failed.
+pub struct WritableWatermark(Option<FileState>);
+
+enum FileState {
+    Open(Box<WatermarkFile>),
+    /// Repaired by the first write, which is the result of state recovery.
+    Damaged(Repair),
+    /// Created by the first write, which is the result of state recovery.
+    Absent {
+        dir: PathBuf,
+        chain: ChainId,
+        key: KeyId,
+    },
+}
+
+impl WritableWatermark {
+    /// Writes a record, which is durable when this returns. After a failure, every later write fails.
+    pub fn commit(&mut self, transition: &Transition) -> Result<Watermarked, FileError> {
+        let (file, receipt) = match self.0.take() {
+            Some(FileState::Open(mut file)) => {
+                let written = file.commit(transition);
+                self.0 = Some(FileState::Open(file));
+                return written;
+            }
+            Some(FileState::Damaged(repair)) => repair.commit(transition, sequence_at(now()))?,
+            Some(FileState::Absent { dir, chain, key }) => {
+                let record = transition.record();
+                WatermarkFile::create_after(&dir, &chain, &key, record, sequence_at(now()))?;
+                let (file, _, receipt) = WatermarkFile::open(&dir, &chain, &key)?;
+                (file, receipt)
+            }
+            None => return Err(poisoned()),
+        };
+        self.0 = Some(FileState::Open(Box::new(file)));
+        Ok(receipt)
+    }
+
+    /// From now on every write is also noted in the boot record.
+    pub fn prove(&mut self, slot: BootRecordSlot) -> Result<(), FileError> {
+        match &mut self.0 {
+            Some(FileState::Open(file)) => file.prove(slot),
+            // The file was never written, so the disk cannot be known to be current.
+            _ => Err(poisoned()),
+        }
+    }
+}
+
+fn poisoned() -> FileError {
+    FileError { path: PathBuf::new(), fault: Fault::Poisoned }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+    use std::path::Path;
+
+    use super::*;
+    use crate::privval::{Fields, Vote, VoteKind};
+    use crate::types::{Height, Round, Threshold, Timestamp, UnixMillis};
+    use crate::watermark::{Elsewhere, Mark, Reports, SLOT_BYTES, file_name, peek};
+
+    fn watermarks(dir: &Path) -> Watermarks {
+        Watermarks { dir: dir.to_owned(), is_proven: false }
+    }
+
+    #[test]
+    fn a_first_watermark_is_not_created_beside_another() {
+        let dir = tempfile::tempdir().unwrap();
+        let home = Home::new(dir.path());
+        fs::create_dir_all(home.watermarks()).unwrap();
+        let create = |name| {
+            let chain = ChainId::new(name).unwrap();
+            create_first_watermark(&home, &chain, &KeyId::from_bytes([8; 32]), &at(5))
+        };
+        create("a-1").unwrap();
+        assert!(matches!(create("b-1").unwrap_err().fault, Fault::Exists));
+    }
+
+    fn at(height: i64) -> Record {
+        let vote = Vote {
+            kind: VoteKind::Prevote,
+            height: Height::new(height).unwrap(),
+            round: Round::new(0).unwrap(),
+            block_id: None,
+            timestamp: Timestamp::new(1, 0).unwrap(),
+        };
+        Record::at_mark(Mark::signed(Fields::Vote(vote)), UnixMillis(1))
+    }
+
+    /// A recovery in which no peer knows more than this record.
+    fn learnt(record: &Record) -> Transition {
+        let reports = Reports { told: &[], threshold: Threshold::new(2, 3).unwrap(), lowest: 0 };
+        transition(Some(record), Event::LearnUnserved(reports), UnixMillis(1)).unwrap()
+    }
+
+    #[test]
+    fn a_damaged_file_of_a_chain_in_no_settings_keeps_what_limits_it() {
+        let chain = ChainId::new("dormant-1").unwrap();
+        let key = KeyId::from_bytes([8; 32]);
+        let found = at(9).with_ceiling(Height::new(70).ok()).with_lowest(3);
+        for damage in [vec![], vec![0; SLOT_BYTES * 2]] {
+            let dir = tempfile::tempdir().unwrap();
+            WatermarkFile::create(dir.path(), &chain, &key, &at(5)).unwrap();
+            fs::write(dir.path().join(file_name(&chain, &key)), damage).unwrap();
+            watermarks(dir.path()).store_learnt(&chain, &key, &learnt(&found)).unwrap();
+            let record = peek(dir.path(), &chain, &key).unwrap().record;
+            assert_eq!((record.set_ceiling(), record.lowest()), (found.set_ceiling(), 3));
+            assert_eq!(record.elsewhere(), Some(Elsewhere::LeftOut));
+        }
+    }
+
+    #[test]
+    fn what_a_recovery_finds_never_lowers_a_file_of_a_chain_in_no_settings_be_it_missing_or_damaged()
+     {
+        let chain = ChainId::new("dormant-1").unwrap();
+        let key = KeyId::from_bytes([8; 32]);
+        for case in ["missing", "whole", "one slot damaged", "empty"] {
+            for (own, found) in [(5, 9), (9, 5), (9, 9)] {
+                let dir = tempfile::tempdir().unwrap();
+                let path = dir.path().join(file_name(&chain, &key));
+                if case != "missing" {
+                    WatermarkFile::create(dir.path(), &chain, &key, &at(own)).unwrap();
+                    let mut content = fs::read(&path).unwrap();
+                    assert_eq!(content.len(), SLOT_BYTES * 2);
+                    match case {
+                        "one slot damaged" => content[100] ^= 1,
+                        "empty" => content.clear(),
+                        _ => {}
+                    }
+                    fs::write(&path, content).unwrap();
+                }
+                watermarks(dir.path()).store_learnt(&chain, &key, &learnt(&at(found))).unwrap();
+                let own_can_be_read = case == "whole" || case == "one slot damaged";
+                let expected = if own_can_be_read { own.max(found) } else { found };
+                assert_eq!(
+                    peek(dir.path(), &chain, &key).unwrap().record.hrs(),
+                    at(expected).hrs()
+                );
+            }
+        }
+    }
+}

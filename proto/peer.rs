@@ -148,6 +148,12 @@ pub struct KnownWatermark {
     /// The sender does not sign for the chain: it is not in its settings, or it has no share.
     #[prost(bool, tag = "8")]
     pub idle: bool,
+    /// The version of the ceiling. 0 if it has none.
+    #[prost(uint64, tag = "9")]
+    pub ceiling_epoch: u64,
+    /// The version of the handover, or of the activation after it. 0 if it has none.
+    #[prost(uint64, tag = "10")]
+    pub handover_epoch: u64,
     /// Absent for a key that has never signed.
     #[prost(oneof = "known_watermark::Mark", tags = "3, 4")]
     pub mark: ::core::option::Option<known_watermark::Mark>,

@@ -9,7 +9,7 @@ use crate::privval::{Extension, Fields, RawMessage};
 use crate::types::{
     CertificatePin, ChainId, Height, Incarnation, KeyId, MemberId, SetupHash, UnixMillis,
 };
-use crate::watermark::{Denial, Elsewhere, Mark, Record, Told};
+use crate::watermark::{Denial, Elsewhere, Epochs, Mark, Record, Told};
 
 /// Identifies a link. A process never uses a number twice.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -327,6 +327,8 @@ pub struct KnownWatermark {
     pub ceiling: Option<Height>,
     /// Whether another signer may have signed since.
     pub elsewhere: Option<Elsewhere>,
+    /// The versions of these two limits.
+    pub epochs: Epochs,
     /// It gives no shares of generations before this one.
     pub lowest: u32,
     /// The member does not sign for the chain.
@@ -338,13 +340,14 @@ impl KnownWatermark {
     pub fn of(chain: ChainId, key: KeyId, record: &Record, in_force: u32) -> Self {
         let lowest = record.lowest().max(in_force);
         let (mark, ceiling) = (record.mark().cloned(), record.set_ceiling());
-        Self { chain, key, mark, ceiling, elsewhere: record.elsewhere(), lowest, is_idle: false }
+        let (elsewhere, epochs) = (record.elsewhere(), record.epochs());
+        Self { chain, key, mark, ceiling, elsewhere, epochs, lowest, is_idle: false }
     }
 
     /// The same for [`crate::watermark::merge_records`].
     pub fn told(&self, now: UnixMillis) -> Told {
-        let record =
-            Record::reported(self.mark.clone(), self.ceiling, self.elsewhere, self.lowest, now);
+        let Self { ceiling, elsewhere, epochs, lowest, .. } = *self;
+        let record = Record::reported(self.mark.clone(), ceiling, elsewhere, epochs, lowest, now);
         Told { record, is_served: !self.is_idle }
     }
 }

@@ -18,6 +18,9 @@ mod boot_record_tests;
 mod create;
 mod denial;
 mod disk;
+mod epoch;
+#[cfg(test)]
+mod epoch_tests;
 mod fault;
 mod file;
 #[cfg(test)]
@@ -43,6 +46,7 @@ pub use boot_record::{
 };
 pub use denial::Denial;
 pub use disk::{FileDisk, SlotDisk};
+pub use epoch::{Epoch, Epochs};
 pub use fault::{Fault, FileError};
 pub use file::repair::{Opened, ReadFile, Repair, sequence_at};
 pub use file::{WatermarkFile, Watermarked};

@@ -18,6 +18,7 @@ struct Conditions {
     approval: BTreeMap<String, Kept>,
     begin: BTreeMap<String, Kept>,
     removal: BTreeMap<String, Kept>,
+    epochs: BTreeMap<String, Kept>,
     outside: Vec<Outside>,
 }
 
@@ -52,6 +53,7 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.approval,
         &list.begin,
         &list.removal,
+        &list.epochs,
     ];
     for (condition, kept) in parts.into_iter().flatten() {
         match kept {

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 use super::boot_record::BootRecordSlot;
 use super::create::{both_slots, replace};
 use super::disk::{FileDisk, SlotDisk};
+use super::epoch::Epochs;
 use super::fault::{Fault, FileError};
 use super::pair::{check_owner, follows, newest, readable, slot_of};
 use super::rule::{Elsewhere, Record};
@@ -203,7 +204,9 @@ impl<D: SlotDisk> WatermarkFile<D> {
     }
 
     fn put_twice(&mut self, record: &Record) -> Result<(), FileError> {
-        let twice = self.put(record).and_then(|_| self.put(record));
+        // A setter has no clock, and the previous epoch would make a new limit look old.
+        let record = record.clone().with_epochs(Epochs::NONE);
+        let twice = self.put(&record).and_then(|_| self.put(&record));
         twice.map(|_| ()).map_err(|fault| FileError::new(&self.path, fault))
     }
 

@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 
+use super::epoch::without_superseded_limits;
 use super::rule::{Elsewhere, Mark, Record, is_same_content};
 use crate::types::{Height, Threshold, UnixMillis};
 
@@ -34,7 +35,7 @@ impl From<Record> for Told {
 /// shares that may be given.
 ///
 /// A limit counts if enough peers tell it ([`Threshold::limit_tellers`]): no liar may stop this member where the others could sign
-/// without it.
+/// without it. It does not count if a threshold of cosigners have lifted it in a later [`Epoch`](super::Epoch).
 #[must_use]
 pub fn merge_records(
     own: Option<&Record>,
@@ -42,11 +43,13 @@ pub fn merge_records(
     threshold: Threshold,
     now: UnixMillis,
 ) -> Option<Record> {
-    merge_confirmed(own, told, threshold, threshold.limit_tellers(), now)
+    let current = without_superseded_limits(own, told, threshold.t().into());
+    merge_confirmed(own, &current, threshold, threshold.limit_tellers(), now)
 }
 
-/// Whether some peers tell a limit, but too few for it to count. The other peers have to be heard then: if each disk that goes back
-/// dropped it, soon nobody would have it.
+/// Whether the peers that have not answered could confirm a limit, or show that one is superseded.
+/// They have to be heard then. If each restored disk dropped an unconfirmed limit, soon no cosigner
+/// would have it. And a superseded limit, once adopted, would stop the chain.
 #[must_use]
 pub fn has_unconfirmed_limit(
     own: Option<&Record>,
@@ -54,7 +57,15 @@ pub fn has_unconfirmed_limit(
     threshold: Threshold,
     now: UnixMillis,
 ) -> bool {
-    merge_confirmed(own, told, threshold, 1, now) != merge_records(own, told, threshold, now)
+    let merged = merge_records(own, told, threshold, now);
+    let differs = |lifters: usize, tellers: usize| {
+        let current = without_superseded_limits(own, told, lifters);
+        merge_confirmed(own, &current, threshold, tellers, now) != merged
+    };
+
+    let t = usize::from(threshold.t());
+    let unheard = usize::from(threshold.n()).saturating_sub(told.len() + 1);
+    differs(t, 1) || differs(t.saturating_sub(unheard).max(1), threshold.limit_tellers())
 }
 
 /// [`merge_records`], where a limit counts if `needed` peers tell it.
@@ -157,6 +168,7 @@ pub fn merge<'m>(
     let lowest = own.map_or(0, Record::lowest);
     let record = Record::at_mark(mark, now).with_lowest(lowest);
     let record = record.with_ceiling(own.and_then(Record::set_ceiling));
+    let record = record.with_epochs(own.map(Record::epochs).unwrap_or_default());
     Some(record.with_elsewhere(own.and_then(Record::elsewhere)))
 }
 

@@ -6,7 +6,7 @@
 
 use std::cmp::Ordering;
 
-use super::{Denial, KeyState, KeyUse};
+use super::{Denial, Epochs, KeyState, KeyUse};
 use crate::privval::{Fields, FieldsDiff, Kind, sign_bytes};
 use crate::types::{ChainId, Height, Hrs, Round, Step, UnixMillis};
 
@@ -84,6 +84,7 @@ pub struct Record {
     /// As `state ceiling` has set it.
     ceiling: Option<Height>,
     elsewhere: Option<Elsewhere>,
+    epochs: Epochs,
     /// No shares of an earlier generation are given.
     lowest: u32,
 }
@@ -193,10 +194,11 @@ impl Record {
         mark: Option<Mark>,
         ceiling: Option<Height>,
         elsewhere: Option<Elsewhere>,
+        epochs: Epochs,
         lowest: u32,
         now: UnixMillis,
     ) -> Self {
-        Self { mark, at: now, credit: MAX_CREDIT, ceiling, elsewhere, lowest }
+        Self { mark, at: now, credit: MAX_CREDIT, ceiling, elsewhere, epochs, lowest }
     }
 
     /// A record with a mark from elsewhere and the credit of a new record.
@@ -216,7 +218,7 @@ impl Record {
 
     /// A record from a file. The rule cuts the credit to the chain's limit.
     pub(super) const fn from_parts(mark: Option<Mark>, at: UnixMillis, credit: u64) -> Self {
-        Self { mark, at, credit, ceiling: None, elsewhere: None, lowest: 0 }
+        Self { mark, at, credit, ceiling: None, elsewhere: None, epochs: Epochs::NONE, lowest: 0 }
     }
 
     /// The same record with another ceiling, or none. A file never takes a higher one than it has: see
@@ -243,7 +245,20 @@ impl Record {
     #[must_use]
     pub fn keeping_limits_of(self, former: &Self) -> Self {
         let ceiling = former.ceiling.into_iter().chain(self.ceiling).min();
-        self.with_ceiling(ceiling).with_lowest(former.lowest)
+        let epochs = self.epochs.latest(former.epochs);
+        self.with_ceiling(ceiling).with_lowest(former.lowest).with_epochs(epochs)
+    }
+
+    /// The same record with other versions of its limits.
+    #[must_use]
+    pub const fn with_epochs(mut self, epochs: Epochs) -> Self {
+        self.epochs = epochs;
+        self
+    }
+
+    /// The versions of the ceiling and of the handover.
+    pub const fn epochs(&self) -> Epochs {
+        self.epochs
     }
 
     /// Why another signer may have signed since this record, if one may.
@@ -325,6 +340,7 @@ impl Record {
             credit: credit.min(limit.most),
             ceiling: self.ceiling,
             elsewhere: self.elsewhere,
+            epochs: self.epochs,
             lowest: self.lowest,
         }))
     }

@@ -1,8 +1,11 @@
 //! The format of a slot in a watermark file.
 //!
-//! All data is in the first 512 bytes, which disks write completely or not at all. An interrupted
-//! write leaves the old record or the new one, never a broken slot. The rest of the slot is zero
-//! and is not read. Numbers are big-endian.
+//! The record is in the first 512 bytes, which disks write completely or not at all. An interrupted
+//! write leaves the old record or the new one, never a broken slot. Numbers are big-endian.
+//!
+//! The [`Epochs`] follow, if there are any. Earlier releases do not read them, and write zeros there.
+//! Their checksum covers the limits but not the watermark, so they survive the interrupted write of a
+//! vote. If it does not match, the limits have no epochs. The rest of the slot is zero and is not read.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -24,9 +27,13 @@
 //! | 138..472 | canonical sign bytes, in the standard encoding on every chain |
 //! | 472..480 | ceiling, a height; 0 for none; 1 if another signer may have signed since: releases that do not know of it keep to that |
 //! | 480..512 | SHA-256 of bytes 0..480, in every version |
+//! | 512..520 | epoch of the ceiling |
+//! | 520..528 | epoch of the handover |
+//! | 528..560 | SHA-256 of both epochs, the ceiling that was set (0 for none), and a byte: 0 active, 1 left out, 2 handed over |
 
 use sha2::{Digest as _, Sha256};
 
+use super::epoch::{Epoch, Epochs};
 use super::fault::Fault;
 use super::rule::{Elsewhere, Mark, Record};
 use crate::privval::{parse_sign_bytes, sign_bytes};
@@ -43,6 +50,8 @@ const RECORD_BYTES: usize = 472;
 /// Everything before the checksum.
 const BODY_BYTES: usize = 480;
 const SUM_BYTES: usize = 32;
+/// Both epochs and their checksum.
+const EPOCH_BYTES: usize = 16 + SUM_BYTES;
 
 const NEVER_SIGNED: u8 = 0;
 const BYTES_UNKNOWN: u8 = 1;
@@ -66,7 +75,7 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// Encodes the record without the empty rest of its slot, to store it elsewhere.
+    /// Encodes the record to store it elsewhere. Every release reads this form, so it has no epochs.
     ///
     /// # Errors
     /// [`Fault`] if it does not fit into a slot.
@@ -94,7 +103,8 @@ pub(super) fn encode(stored: &Stored) -> Result<[u8; SLOT_BYTES], Fault> {
     let body = body(stored)?;
     let mut slot = [0; SLOT_BYTES];
     let sum: [u8; SUM_BYTES] = Sha256::digest(&body).into();
-    for (to, from) in slot.iter_mut().zip(body.iter().chain(&sum)) {
+    let epochs = epoch_bytes(&stored.record);
+    for (to, from) in slot.iter_mut().zip(body.iter().chain(&sum).chain(epochs.iter().flatten())) {
         *to = *from;
     }
     Ok(slot)
@@ -103,7 +113,7 @@ pub(super) fn encode(stored: &Stored) -> Result<[u8; SLOT_BYTES], Fault> {
 /// Decodes a slot. Only bytes that [`encode`] would write are accepted.
 pub(super) fn decode(slot: &[u8]) -> Result<Stored, Unreadable> {
     let (body_bytes, rest) = slot.split_at_checked(BODY_BYTES).ok_or(Unreadable::Damaged)?;
-    let (sum, _) = rest.split_first_chunk::<SUM_BYTES>().ok_or(Unreadable::Damaged)?;
+    let (sum, epochs) = rest.split_first_chunk::<SUM_BYTES>().ok_or(Unreadable::Damaged)?;
     if Sha256::digest(body_bytes).as_slice() != sum {
         return Err(Unreadable::Damaged);
     }
@@ -121,10 +131,43 @@ pub(super) fn decode(slot: &[u8]) -> Result<Stored, Unreadable> {
     let mut stored = read_stored(rest).ok_or(Unreadable::Damaged)?;
     let ceiling = read_ceiling(Reader(ceiling)).ok_or(Unreadable::Damaged)?;
     stored.record = with_limits(stored.record, ceiling);
+    stored.record = with_stored_epochs(stored.record, epochs);
     match body(&stored) {
         Ok(again) if again == body_bytes => Ok(stored),
         _ => Err(Unreadable::Damaged),
     }
+}
+
+/// The epochs of a record with their checksum; `None` if it has none.
+fn epoch_bytes(record: &Record) -> Option<[u8; EPOCH_BYTES]> {
+    let Epochs { ceiling, handover } = Some(record.epochs()).filter(|it| *it != Epochs::NONE)?;
+    let (ceiling, handover) = (ceiling.0.to_be_bytes(), handover.0.to_be_bytes());
+    let state = match record.elsewhere() {
+        None => 0,
+        Some(Elsewhere::LeftOut) => 1,
+        Some(Elsewhere::HandedOver) => 2,
+    };
+    let sum = Sha256::new_with_prefix(ceiling)
+        .chain_update(handover)
+        .chain_update(record.set_ceiling().map_or(0, Height::get).to_be_bytes())
+        .chain_update([state])
+        .finalize();
+
+    let mut bytes = [0; EPOCH_BYTES];
+    for (to, from) in bytes.iter_mut().zip(ceiling.iter().chain(&handover).chain(&sum)) {
+        *to = *from;
+    }
+    Some(bytes)
+}
+
+/// Adds the epochs at the start of `bytes`, if they were written for the limits of this record.
+fn with_stored_epochs(record: Record, bytes: &[u8]) -> Record {
+    let mut reader = Reader(bytes);
+    let mut epoch = || Epoch(reader.take().map_or(0, u64::from_be_bytes));
+    let versioned = record.with_epochs(Epochs { ceiling: epoch(), handover: epoch() });
+
+    let is_valid = epoch_bytes(&versioned).is_some_and(|expected| bytes.starts_with(&expected));
+    if is_valid { versioned } else { versioned.with_epochs(Epochs::NONE) }
 }
 
 /// The ceiling of a record, and whether another signer may have signed since.

@@ -8,6 +8,7 @@
 //! enough peers have answered, and that the operator has confirmed a command.
 
 mod commands;
+mod epochs;
 mod peers;
 mod provision;
 #[cfg(test)]
@@ -230,5 +231,6 @@ pub fn transition(
     if let Some(own) = own {
         next.record = next.applied_to(own);
     }
-    Ok(next)
+    let epochs = epochs::after(own, &next.record, event, now);
+    Ok(Transition { record: next.record.with_epochs(epochs), lifts })
 }

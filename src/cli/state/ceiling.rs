@@ -18,8 +18,9 @@ use crate::watermark::{Event, Record, Refusal, Stored, peek, transition};
 /// change the ceiling.
 ///
 /// Set the same ceiling on all cosigners of a cluster: those without one continue to sign above it if they
-/// are enough, and a leader with one denies for all. A cosigner takes over the lowest ceiling that the others have. So to
-/// remove or raise it, stop all cosigners, run this on all of them, and only then start them.
+/// are enough, and a leader with one denies for all. After a reboot, a cosigner adopts the lowest ceiling of the others.
+/// To remove or raise a ceiling, change it on at least a threshold of the cosigners before you start any of those. The
+/// rest can follow later.
 ///
 /// Before you remove or raise it, stop for good every signer that was set up to begin above it, also one that has not
 /// signed yet: it would sign the same heights. If one has signed, run `cosigner state raise` on all cosigners, too,
@@ -102,8 +103,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         &taken,
         match is_lifted {
             true => {
-                "Run this on all cosigners of this cluster while all of them are stopped: one that keeps the lower ceiling brings it \
-                 back to the others.\n"
+                "Run this on all cosigners of this cluster. Change at least a threshold of them before you start any of them, or the \
+                 others bring the lower ceiling back.\n"
             }
             false => {
                 "Give all cosigners of this cluster the same ceiling: those that differ sign on without this one.\n"

@@ -16,7 +16,7 @@ use crate::protocol::{
     RecoveryBody, SignedIncarnation, SignedIncarnationError, Standing, UncheckedIncarnation,
 };
 use crate::types::{CertificatePin, ChainId, Height, MemberId};
-use crate::watermark::{Elsewhere, Mark};
+use crate::watermark::{Elsewhere, Epoch, Epochs, Mark};
 use pb::known_watermark::Mark as Wire;
 use pb::recovery_answer::Body;
 
@@ -170,6 +170,8 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
             .map(|it| pb::Elsewhere { ceiling, left_out: it == Elsewhere::LeftOut }),
         lowest: known.lowest,
         idle: known.is_idle,
+        ceiling_epoch: known.epochs.ceiling.0,
+        handover_epoch: known.epochs.handover.0,
         mark,
     }
 }
@@ -195,7 +197,10 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
     });
     let ceiling = (ceiling != 0).then(|| Height::new(ceiling)).transpose()?;
     let (chain, lowest, is_idle) = (ChainId::new(known.chain)?, known.lowest, known.idle);
-    Ok(KnownWatermark { chain, key: key(&known.key)?, mark, ceiling, elsewhere, lowest, is_idle })
+    let epochs =
+        Epochs { ceiling: Epoch(known.ceiling_epoch), handover: Epoch(known.handover_epoch) };
+    let key = key(&known.key)?;
+    Ok(KnownWatermark { chain, key, mark, ceiling, elsewhere, epochs, lowest, is_idle })
 }
 
 pub(super) fn encode_standing(standing: &Standing) -> Result<pb::Standing, WireError> {

@@ -1,7 +1,7 @@
 //! The record of a key, small enough to be part of a searched state.
 //!
 //! This file has no rules. Each change expands a [`Key`] into the product's `Record`, and calls the
-//! product's `transition` or `decide`.
+//! product's `transition` or `decide`. A key has no epochs; `crate::epochs` adds them.
 
 use std::fmt;
 
@@ -124,7 +124,7 @@ impl Key {
         record.with_ceiling(self.ceiling.map(height)).with_elsewhere(elsewhere)
     }
 
-    fn from_record(record: &Record) -> Self {
+    pub fn from_record(record: &Record) -> Self {
         let small = |height: types::Height| height.get().try_into().unwrap();
         Self {
             mark: record.hrs().map_or(0, |hrs| small(hrs.height)),

@@ -5,6 +5,7 @@ mod another_signer;
 mod approval;
 mod begin;
 mod clusters;
+mod epochs;
 mod fence;
 mod forget;
 mod guards;
@@ -47,6 +48,7 @@ Usage: scripts/model COMMAND [OPTIONS]
   approval      a change of members is approved on each; then without one condition after the other
   begin         a key waits until its old signer has stopped; then without one condition after the other
   removal       a chain is taken out while machines reboot and are restored; then without each condition
+  epochs        a handover or a ceiling is lifted on only some cosigners; then without each condition
 
   --only TEXT   those with TEXT in their name, such as '3-of-4', 'NoTag'
   --seconds N   for each search. If absent: no limit for `check`, 60 for `mutations`, 120 for `deep`, else 240
@@ -62,7 +64,7 @@ No cluster may reach a state in which
 In `handover` each member that stays has to find enough signers, too; in `signer` nothing may be signed that the
 other one may sign; in `approval` no member may deal for what its operator does not want; in `begin` no height may
 be signed by both the old signer and the cluster, and enough approvals have to let the cluster sign; in `removal`
-nothing may be signed beside the other signer, and reboots alone may not stop the chain.
+and `epochs` nothing may be signed beside the other signer, and reboots alone may not stop the chain.
 Exits with 1 if that is not so, if a search could not finish, but for `deep`, or if a missing condition was not missed.
 conditions.toml says what keeps each condition in the code.
 
@@ -139,6 +141,7 @@ fn main() -> ExitCode {
                 approval::check(options);
                 Begin::check(options);
                 Removal::check(options);
+                epochs::Limits::check(options);
             }))
         }
         "deep" => check(&arguments, Part::Deep),
@@ -148,6 +151,7 @@ fn main() -> ExitCode {
         "approval" => small(&arguments, approval::run),
         "begin" => small(&arguments, Begin::run),
         "removal" => small(&arguments, Removal::run),
+        "epochs" => small(&arguments, epochs::Limits::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -163,8 +167,9 @@ fn main() -> ExitCode {
         list::is_complete("approval", approval::conditions()),
         list::is_complete("begin", Begin::conditions()),
         list::is_complete("removal", Removal::conditions()),
+        list::is_complete("epochs", epochs::Limits::conditions()),
     ];
-    let held = is_right && count > 0 && are_listed == [true; 6];
+    let held = is_right && count > 0 && !are_listed.contains(&false);
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 

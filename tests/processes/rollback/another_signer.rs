@@ -177,12 +177,12 @@ fn who_joins_or_comes_back_with_an_older_disk_keeps_to_the_ceiling() {
     leave(&mut cluster, &[2]);
     refuses(&cluster, &mut asker, 101, 2);
 
-    // On all members while all are stopped, and only then.
+    // One member alone cannot lift it.
     let rest = stop_all(&mut cluster);
     let said = done(&cluster, 1, &["ceiling", "--clear"]);
-    assert!(said.contains("while all of them are stopped"), "{said}");
+    assert!(said.contains("before you start any of them"), "{said}");
     start(&mut cluster, &rest);
-    assert_eq!(ceiling(&cluster, 1), 100, "one that keeps it brings it back");
+    assert_eq!(ceiling(&cluster, 1), 100, "the others bring it back");
     let rest = stop_all(&mut cluster);
     for id in &rest {
         done(&cluster, *id, &["ceiling", "--clear"]);
@@ -1141,13 +1141,75 @@ fn power_cuts_do_not_stop_a_chain_that_one_cosigner_leaves_out() {
     start(&mut cluster, &[3]);
 
     for height in [11, 12] {
-        for id in [1, 2, 3] {
-            cluster.kill(id);
-            cluster.reboot(id);
-        }
-        start(&mut cluster, &[3, 1, 2]);
+        power_cut(&mut cluster);
         signs(&mut asker, height, 1);
     }
+}
+
+fn power_cut(cluster: &mut Cluster) {
+    for id in [1, 2, 3] {
+        cluster.kill(id);
+        cluster.reboot(id);
+    }
+    start(cluster, &[3, 1, 2]);
+}
+
+/// The key state and the ceiling of a member, as `state show --json` prints them.
+fn limits(cluster: &Cluster, id: usize) -> (String, Option<i64>) {
+    let shown = done(cluster, id, &["show", "--json"]);
+    let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
+    (shown[0]["key_state"].as_str().unwrap().to_owned(), shown[0]["ceiling"].as_i64())
+}
+
+/// Sets a limit on all of 2-of-3, and lifts it on members 1 and 2. Only member 1 has a node.
+fn lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, Asker) {
+    let mut asker = Asker::listen();
+    let shape = Shape::new(2, 3).validator(1, &asker.address()).log_level(gave::LOG_LEVEL);
+    let mut cluster = Cluster::new(shape.give_up_after("never"));
+    asker.verify_with(cluster.public_key());
+    cluster.start_all();
+    signs(&mut asker, 10, 1);
+
+    for id in stop_all(&mut cluster) {
+        done(&cluster, id, set);
+    }
+    for id in [1, 2] {
+        done(&cluster, id, lift);
+    }
+    start(&mut cluster, &[1, 2, 3]);
+    (cluster, asker)
+}
+
+#[test]
+fn a_cosigner_that_is_still_handed_over_does_not_stop_a_chain_that_came_back() {
+    let (mut cluster, mut asker) = lifted_on_two(&["export"], &["raise", "--height", "20"]);
+    signs(&mut asker, 21, 1);
+    power_cut(&mut cluster);
+    signs(&mut asker, 22, 1);
+    assert_eq!(limits(&cluster, 3).0, "handed_over", "only its own operator takes that back");
+
+    // A new export counts again, also on a cosigner that was handed over already.
+    stop_all(&mut cluster);
+    let image = cluster.directory().join("image");
+    disk::copy(cluster.home(1), &image);
+    for id in [1, 3] {
+        done(&cluster, id, &["export"]);
+    }
+    disk::copy(&image, cluster.home(1));
+    start(&mut cluster, &[1, 2, 3]);
+    assert_eq!(limits(&cluster, 1).0, "handed_over");
+    refuses(&cluster, &mut asker, 23, 1);
+}
+
+#[test]
+fn a_ceiling_that_one_cosigner_has_kept_does_not_come_back_to_the_others() {
+    let (mut cluster, mut asker) =
+        lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
+    power_cut(&mut cluster);
+    assert_eq!([1, 2, 3].map(|id| limits(&cluster, id).1), [None, None, Some(10)]);
+
+    crate::support::cli::hand_over(&cluster, 1);
+    signs(&mut asker, 11, 1);
 }
 
 #[test]

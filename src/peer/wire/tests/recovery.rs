@@ -7,7 +7,7 @@ use crate::protocol::Identity;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody, Standing};
 use crate::protocol::{MAX_CERTIFICATE_BYTES, SignedIncarnation, SignedIncarnationError};
 use crate::types::{Cluster, Member};
-use crate::watermark::{Elsewhere, Mark};
+use crate::watermark::{Elsewhere, Epoch, Epochs, Mark};
 
 /// As many as a cluster can have, and one more that is in none.
 static IDENTITIES: LazyLock<Vec<Identity>> =
@@ -88,6 +88,7 @@ fn every_watermark() -> Vec<KnownWatermark> {
             mark,
             ceiling: None,
             elsewhere: None,
+            epochs: Epochs { ceiling: Epoch(7), handover: Epoch(8) },
             lowest: 0,
         })
         .collect()
@@ -111,6 +112,7 @@ fn longest_watermark() -> KnownWatermark {
         mark: Some(Mark::signed(fields)),
         ceiling: None,
         elsewhere: None,
+        epochs: Epochs { ceiling: Epoch(u64::MAX), handover: Epoch(u64::MAX) },
         lowest: 0,
     }
 }

@@ -52,7 +52,7 @@ impl Cases for Removal {
 
     fn known_faults() -> Vec<(&'static str, Case)> {
         let protocol = Removal { has_stale_export: true, reboots: 3, ..THREE };
-        vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, one is still handed over", protocol))]
+        vec![(STOPPED_BY_REBOOTS, case("2-of-3, power cuts, exported from one", protocol))]
     }
 
     fn missed() -> Vec<(Condition, Case)> {

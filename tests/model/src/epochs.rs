@@ -1,0 +1,60 @@
+//! Operators set a limit, a handover or a ceiling, and lift it again on some of the cosigners.
+//! Meanwhile machines reboot, are restored, lose their state or are replaced.
+//!
+//! Two properties must hold. While another signer relies on the limit, no threshold of cosigners
+//! would sign beyond it. And once a threshold has lifted the limit, reboots never bring it back.
+//!
+//! Only the order of epochs matters, so each step renumbers them. Watermarks are left to
+//! `another_signer`.
+
+mod cases;
+mod steps;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Handover,
+    Ceiling,
+}
+
+/// What can be taken out of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// Limits have epochs.
+    HasEpochs,
+    /// Only a later lifting supersedes a limit. Without this, any threshold without the limit does.
+    LiftedLater,
+    /// A threshold must have lifted it. Without this, the highest epoch wins.
+    LiftedByThreshold,
+    /// Setting a limit again gives it a new epoch.
+    RepeatRenews,
+    /// A limit without an epoch is never superseded.
+    UnversionedStays,
+    /// A recovery waits for the peers that could show a limit to be superseded.
+    WaitsForLifters,
+    /// With wrong clocks, the other signer starts only when all cosigners have the limit.
+    AllLimited,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    pub limit: Limit,
+    pub threshold: usize,
+    pub members: usize,
+    /// How often the limit is set on one cosigner, or lifted on several.
+    pub commands: u8,
+    /// Restored disks, lost states, replaced machines and careless commands, one after the other.
+    pub faults: u8,
+    /// Each command can read any time.
+    pub has_wrong_clocks: bool,
+    /// Member 0 switches between this release and the previous one, which has no epochs.
+    pub has_mixed_releases: bool,
+    /// Member 0 signs anything and reports anything.
+    pub has_liar: bool,
+    pub without: Option<Condition>,
+}
+
+impl Limits {
+    fn keeps(&self, condition: Condition) -> bool {
+        self.without != Some(condition)
+    }
+}

@@ -1,0 +1,452 @@
+//! Every step that may be next, and what it does.
+
+use std::fmt;
+use std::hash::{Hash, Hasher};
+
+use cosigner_core::types::{Threshold, UnixMillis};
+use cosigner_core::watermark::{
+    Epoch, Epochs, Event, FileCondition, KeyState, Record, Told, has_unconfirmed_limit, transition,
+};
+use stateright::{Model, Property};
+
+use super::{Condition, Limit, Limits};
+use crate::key::{Height, Key, height, reports, subsets, threshold};
+
+const MARK: Height = 2;
+const CEILING: Height = 3;
+
+/// An epoch or a time. Epochs are renumbered to 2, 4, 6 and so on, so that a time fits between any two.
+type Time = u8;
+
+/// Later than every renumbered epoch.
+const NOW: Time = 100;
+
+/// A key, and the epoch of the limit that is searched.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Versioned {
+    key: Key,
+    epoch: Time,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Member {
+    own: Versioned,
+    /// The most dangerous image of its disk: the last one without the limit.
+    image: Versioned,
+    is_proven: bool,
+    /// It has had a fault, and no recovery has ended since.
+    is_faulty: bool,
+    /// The operator has set the limit here, and has lifted it nowhere since.
+    is_counted: bool,
+    is_previous_release: bool,
+    /// Member 0, where that is the liar or switches releases.
+    is_special: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct State {
+    members: Vec<Member>,
+    has_other_signer: bool,
+    /// Only reboots have happened since a threshold lifted the limit.
+    must_sign: bool,
+    commands: u8,
+    faults: u8,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Set(usize, Time),
+    OtherSignerStarts,
+    /// The other signer has stopped, if there was one.
+    Lift(Vec<usize>, Time),
+    /// The other signer keeps running.
+    LiftCarelessly(usize, Time),
+    Reboot(usize),
+    Restore(usize),
+    LoseState(usize),
+    Replace(usize),
+    SwitchRelease,
+    Recover {
+        at: usize,
+        heard: Vec<usize>,
+        liar_claims_limit: bool,
+    },
+    Follow(usize),
+}
+
+/// Two states are one if they differ only in the names of members.
+impl Hash for State {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        let mut members = self.members.clone();
+        members.sort_unstable();
+        (members, self.has_other_signer, self.must_sign, self.commands, self.faults).hash(hasher);
+    }
+}
+
+impl Versioned {
+    const UNTOUCHED: Self = Self { key: Key::above(MARK), epoch: 0 };
+
+    fn is_free(self) -> bool {
+        self.key.permits(CEILING + 1)
+    }
+
+    fn record(self) -> Record {
+        let epoch = Epoch(self.epoch.into());
+        self.key.record().with_epochs(Epochs { ceiling: epoch, handover: epoch })
+    }
+}
+
+impl Model for Limits {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        let member = |at| Member {
+            own: Versioned::UNTOUCHED,
+            image: Versioned::UNTOUCHED,
+            is_proven: true,
+            is_faulty: false,
+            is_counted: false,
+            is_previous_release: false,
+            is_special: at == 0 && (self.has_liar || self.has_mixed_releases),
+        };
+        vec![State {
+            members: (0..self.members).map(member).collect(),
+            has_other_signer: false,
+            must_sign: true,
+            commands: 0,
+            faults: 0,
+        }]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        let counted = state.members.iter().filter(|member| member.is_counted).count();
+        if !state.has_other_signer && counted >= self.limits_needed() {
+            steps.push(Step::OtherSignerStarts);
+        }
+        if self.has_mixed_releases {
+            steps.push(Step::SwitchRelease);
+        }
+        if state.commands < self.commands {
+            self.command_steps(state, steps);
+        }
+        if state.faults < self.faults && !state.members.iter().any(|member| member.is_faulty) {
+            self.fault_steps(state, steps);
+        }
+
+        for at in self.honest() {
+            let member = state.members[at];
+            if member.is_proven {
+                steps.push(Step::Reboot(at));
+                steps.extend(
+                    (member.own.key.state() == KeyState::LeftOut).then_some(Step::Follow(at)),
+                );
+                continue;
+            }
+            let needed = Threshold::in_every_set(self.members);
+            for heard in subsets(&self.others(at)).filter(|heard| heard.len() >= needed) {
+                if self.has_liar && heard.contains(&0) {
+                    steps.push(Step::Recover { at, heard: heard.clone(), liar_claims_limit: true });
+                }
+                steps.push(Step::Recover { at, heard, liar_claims_limit: false });
+            }
+        }
+    }
+
+    fn next_state(&self, last: &State, step: Step) -> Option<State> {
+        let mut state = last.clone();
+        self.take(&mut state, &step)?;
+
+        for member in &mut state.members {
+            if member.is_previous_release || !self.keeps(Condition::HasEpochs) {
+                member.own.epoch = 0;
+            }
+            if state.faults == self.faults {
+                member.image = Versioned::UNTOUCHED;
+            } else if member.own.is_free() {
+                member.image = member.own;
+            }
+        }
+        state.renumber();
+        Some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("both signers sign", |model: &Self, state: &State| {
+                let willing = model.signers(state) + usize::from(model.has_liar);
+                !state.has_other_signer || willing < model.threshold
+            }),
+            Property::always("reboots have stopped the chain", |model: &Self, state: &State| {
+                let are_back = state.members.iter().all(|member| member.is_proven);
+                !state.must_sign || !are_back || model.signers(state) >= model.threshold
+            }),
+        ]
+    }
+}
+
+impl Limits {
+    fn honest(&self) -> impl Iterator<Item = usize> {
+        usize::from(self.has_liar)..self.members
+    }
+
+    fn others(&self, at: usize) -> Vec<usize> {
+        (0..self.members).filter(|other| *other != at).collect()
+    }
+
+    /// How many honest members would sign beyond the limit.
+    fn signers(&self, state: &State) -> usize {
+        let members = self.honest().map(|at| state.members[at]);
+        members.filter(|member| member.is_proven && member.own.is_free()).count()
+    }
+
+    /// On how many members the operator sets the limit before the other signer starts. The manual says
+    /// all. With right clocks, the cluster must also withstand an operator who only blocks the threshold.
+    fn limits_needed(&self) -> usize {
+        let needs_all = 2 * self.threshold > self.members + 1
+            || (self.has_wrong_clocks && self.keeps(Condition::AllLimited));
+        if needs_all { self.honest().count() } else { self.members - self.threshold + 1 }
+    }
+
+    /// The times that a command can read.
+    fn times(&self, state: &State) -> Vec<Time> {
+        if !self.has_wrong_clocks {
+            return vec![NOW];
+        }
+        (1..=state.epochs().last().map_or(1, |latest| latest + 1)).collect()
+    }
+
+    fn command_steps(&self, state: &State, steps: &mut Vec<Step>) {
+        let whole: Vec<usize> = self.honest().filter(|at| !state.members[*at].is_faulty).collect();
+        // `state ceiling --clear` counts everywhere, but only an inactive key can be activated.
+        let can_lift =
+            |at: &usize| self.limit == Limit::Ceiling || !state.members[*at].own.is_free();
+        let liftable: Vec<usize> = whole.iter().copied().filter(can_lift).collect();
+
+        for time in self.times(state) {
+            let uncounted = whole.iter().filter(|at| !state.members[**at].is_counted);
+            steps.extend(uncounted.map(|at| Step::Set(*at, time)));
+            let sets = subsets(&liftable).filter(|set| !set.is_empty());
+            steps.extend(sets.map(|set| Step::Lift(set, time)));
+        }
+    }
+
+    fn fault_steps(&self, state: &State, steps: &mut Vec<Step>) {
+        for at in self.honest() {
+            steps.extend([Step::Restore(at), Step::LoseState(at)]);
+            if state.members.iter().all(|member| member.is_proven) {
+                steps.push(Step::Replace(at));
+            }
+            if state.has_other_signer && !state.members[at].own.is_free() {
+                steps.extend(
+                    self.times(state).into_iter().map(|time| Step::LiftCarelessly(at, time)),
+                );
+            }
+        }
+    }
+
+    fn events(&self) -> (Event<'static>, Event<'static>) {
+        match self.limit {
+            Limit::Handover => {
+                (Event::HandOver, Event::Raise(height(MARK), FileCondition::Current))
+            }
+            Limit::Ceiling => (Event::SetCeiling(Some(height(CEILING))), Event::SetCeiling(None)),
+        }
+    }
+
+    /// Runs the product's transition. `None` if it refuses.
+    fn apply(&self, own: Option<Versioned>, event: Event<'_>, time: Time) -> Option<Versioned> {
+        let own = own.map(Versioned::record);
+        let next = transition(own.as_ref(), event, UnixMillis(time.into())).ok()?;
+        let Epochs { ceiling, handover } = next.record().epochs();
+        let epoch = if self.limit == Limit::Ceiling { ceiling } else { handover };
+        Some(Versioned { key: Key::from_record(next.record()), epoch: epoch.0.try_into().unwrap() })
+    }
+
+    /// `None` if the step cannot happen.
+    fn take(&self, state: &mut State, step: &Step) -> Option<()> {
+        let (set, lift) = self.events();
+        match *step {
+            Step::Set(at, time) => {
+                (state.commands, state.must_sign) = (state.commands + 1, false);
+                let member = &mut state.members[at];
+                if member.own.is_free() || self.keeps(Condition::RepeatRenews) {
+                    member.own = self.apply(Some(member.own), set, time)?;
+                }
+                member.is_counted = true;
+            }
+            Step::OtherSignerStarts => state.has_other_signer = true,
+            Step::Lift(ref lifted, time) => {
+                (state.commands, state.has_other_signer) = (state.commands + 1, false);
+                for (at, member) in state.members.iter_mut().enumerate() {
+                    member.is_counted = false;
+                    if lifted.contains(&at) {
+                        member.own = self.apply(Some(member.own), lift, time)?;
+                    }
+                }
+                let is_orderly = !self.has_wrong_clocks
+                    && !state.members.iter().any(|it| it.is_faulty || it.is_previous_release)
+                    && !state
+                        .members
+                        .iter()
+                        .any(|it| it.is_special && self.has_mixed_releases && it.own.epoch == 0);
+                state.must_sign |= is_orderly && lifted.len() >= self.threshold;
+            }
+            Step::LiftCarelessly(at, time) => {
+                let own = self.apply(Some(state.members[at].own), lift, time)?;
+                state.fault(at, own, false);
+            }
+            Step::Reboot(at) => state.members[at].is_proven = false,
+            Step::Restore(at) => state.fault(at, state.members[at].image, false),
+            Step::LoseState(at) => {
+                let told = self.reports(state, at, &self.others(at), false);
+                let own = self.apply(None, Event::Learn(reports(&told, self.sizes())), NOW)?;
+                state.fault(at, own, true);
+            }
+            Step::Replace(at) => {
+                let records = self.unversioned(state, &self.others(at));
+                let (records, threshold) = (records.as_slice(), self.sizes());
+                let event = Event::JoinHolders { records, threshold, lowest: 0, has_share: false };
+                state.fault(at, self.apply(None, event, NOW)?, true);
+            }
+            Step::SwitchRelease => {
+                let member = &mut state.members[0];
+                (member.is_previous_release, member.is_proven) =
+                    (!member.is_previous_release, false);
+                state.must_sign = false;
+            }
+            Step::Recover { at, ref heard, liar_claims_limit } => {
+                let told = self.reports(state, at, heard, liar_claims_limit);
+                let member = state.members[at];
+                let own = self.recover(member.own, &told)?;
+                state.members[at] = Member { own, is_proven: true, is_faulty: false, ..member };
+            }
+            Step::Follow(at) => {
+                let signs = |other: &usize| {
+                    state.members[*other].is_proven && state.members[*other].own.key.is_active()
+                };
+                let active: Vec<usize> = self.others(at).into_iter().filter(signs).collect();
+                let told: Vec<Told> =
+                    self.unversioned(state, &active).into_iter().map(Told::from).collect();
+                let event = Event::Follow(reports(&told, self.sizes()));
+                state.members[at].own = self.apply(Some(state.members[at].own), event, NOW)?;
+            }
+        }
+        Some(())
+    }
+
+    fn sizes(&self) -> Threshold {
+        threshold(self.threshold, self.members)
+    }
+
+    /// `None` if the recovery waits for more answers.
+    fn recover(&self, own: Versioned, told: &[Told]) -> Option<Versioned> {
+        let seen = self.distort(own, told.iter().map(|it| it.record.epochs()));
+        let waits = told.len() + 1 < self.members
+            && self.keeps(Condition::WaitsForLifters)
+            && has_unconfirmed_limit(Some(&seen.record()), told, self.sizes(), UnixMillis(0));
+        if waits {
+            return None;
+        }
+        let next = self.apply(Some(seen), Event::Learn(reports(told, self.sizes())), NOW)?;
+        Some(if next == seen { own } else { next })
+    }
+
+    /// The answers in a state recovery.
+    fn reports(&self, state: &State, at: usize, heard: &[usize], claims_limit: bool) -> Vec<Told> {
+        let all =
+            || heard.iter().chain([&at]).map(|other| state.members[*other].own.record().epochs());
+        let report = |other: &usize| {
+            let mut own = state.members[*other].own;
+            if self.has_liar && *other == 0 {
+                let limited = self.apply(Some(own), self.events().0, NOW).filter(|_| claims_limit);
+                own = Versioned { epoch: NOW, ..limited.unwrap_or(own) };
+            }
+            if state.members[at].is_previous_release {
+                own.epoch = 0;
+            }
+            self.distort(own, all()).record().into()
+        };
+        heard.iter().map(report).collect()
+    }
+
+    /// Takes a condition out of the product, by changing the epoch that it sees.
+    fn distort(&self, own: Versioned, others: impl Iterator<Item = Epochs>) -> Versioned {
+        let highest = others.map(|it| it.handover.0.try_into().unwrap()).fold(own.epoch, Time::max);
+        let epoch = match self.without {
+            Some(Condition::LiftedLater) if own.is_free() => NOW,
+            Some(Condition::LiftedByThreshold) if own.is_free() => highest,
+            Some(Condition::UnversionedStays) if !own.is_free() => own.epoch.max(1),
+            _ => own.epoch,
+        };
+        Versioned { epoch, ..own }
+    }
+
+    /// The records that a reshare or `begin` carries, which have no epochs.
+    fn unversioned(&self, state: &State, members: &[usize]) -> Vec<Record> {
+        members.iter().map(|at| state.members[*at].own.key.record()).collect()
+    }
+}
+
+impl State {
+    /// A member's key is replaced by another. `is_over`: it has already heard its peers.
+    fn fault(&mut self, at: usize, own: Versioned, is_over: bool) {
+        (self.faults, self.must_sign) = (self.faults + 1, false);
+        let (is_proven, is_faulty) = (is_over, !is_over);
+        self.members[at] = Member { own, is_proven, is_faulty, ..self.members[at] };
+
+        // An operator who sees a fault during a handover starts again.
+        if !self.has_other_signer {
+            self.members.iter_mut().for_each(|member| member.is_counted = false);
+        }
+    }
+
+    /// All epochs, in order.
+    fn epochs(&self) -> Vec<Time> {
+        let all = self.members.iter().flat_map(|member| [member.own.epoch, member.image.epoch]);
+        let mut epochs: Vec<Time> = all.filter(|epoch| *epoch > 0).collect();
+        epochs.sort_unstable();
+        epochs.dedup();
+        epochs
+    }
+
+    fn renumber(&mut self) {
+        let epochs = self.epochs();
+        for member in &mut self.members {
+            for epoch in [&mut member.own.epoch, &mut member.image.epoch] {
+                let rank = epochs.iter().filter(|other| **other <= *epoch).count();
+                *epoch = (2 * rank).try_into().unwrap();
+            }
+        }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Set(at, time) => write!(f, "the limit is set on member {at} at time {time}"),
+            Self::OtherSignerStarts => write!(f, "another signer starts"),
+            Self::Lift(all, time) => {
+                write!(f, "the limit is lifted on members {all:?} at time {time}")
+            }
+            Self::LiftCarelessly(at, time) => {
+                write!(
+                    f,
+                    "the limit is lifted on member {at} at time {time}, beside the other signer"
+                )
+            }
+            Self::Reboot(at) => write!(f, "member {at} reboots"),
+            Self::Restore(at) => {
+                write!(f, "member {at} comes back from an image without the limit")
+            }
+            Self::LoseState(at) => write!(f, "member {at} loses its state and rejoins"),
+            Self::Replace(at) => write!(f, "a new machine takes the place of member {at}"),
+            Self::SwitchRelease => write!(f, "member 0 is upgraded or downgraded"),
+            Self::Recover { at, heard, liar_claims_limit } => {
+                let lie = if *liar_claims_limit { "; the liar claims the limit" } else { "" };
+                write!(f, "member {at} recovers its state from {heard:?}{lie}")
+            }
+            Self::Follow(at) => write!(f, "member {at} follows the active members"),
+        }
+    }
+}

@@ -140,13 +140,19 @@ fn is_absent_from_newest_blocks(status: &ChainStatus, votes: &[Vote]) -> bool {
     compared.take_while(|vote| vote.missed).count() >= ABSENT_IN_A_ROW
 }
 
-fn raw_refused(member: u16, status: &ChainStatus) -> Option<Finding> {
+pub(super) fn raw_refused(member: u16, status: &ChainStatus) -> Option<Finding> {
     let RawRefusal { form, text } = status.raw_refusal.as_ref()?;
     let text = format!(
         "chain {}: member {member} refused a request for raw bytes, so proposals may be lost ({text})",
         status.id
     );
-    let remedy = if status.settings.get("raw_bytes") == Some(&format!("\"{form}\"")) {
+    let remedy = if !status.state().is_active() {
+        format!(
+            "the key is {} on that cosigner, so it signs nothing; `cosigner state show` says how to \
+             activate it",
+            status.state()
+        )
+    } else if status.settings.get("raw_bytes") == Some(&format!("\"{form}\"")) {
         format!(
             "check that every cosigner has raw_bytes = \"{form}\"; docs/raw-bytes.md lists what is \
              refused even then"

@@ -328,6 +328,16 @@ fn refused_raw_bytes_name_the_setting() {
 }
 
 #[test]
+fn raw_bytes_that_an_inactive_key_refuses_name_no_setting() {
+    let mut all = healthy();
+    all[1].chains[0].key_state = Some("handed_over".into());
+    all[1].chains[0].raw_refusal = from(json!({ "form": "celestia", "text": "reason" }));
+    let finding = super::chains::raw_refused(2, &all[1].chains[0]).unwrap().to_string();
+    assert!(finding.contains("the key is handed over"), "{finding}");
+    assert!(!finding.contains("raw_bytes ="), "{finding}");
+}
+
+#[test]
 fn an_rpc_is_silent_when_it_has_told_none_of_the_members_that_have_it() {
     let rpc = |silent: Option<&str>| {
         Some(RpcStatus { url: "http://n:1".into(), turn: 0, silent: silent.map(str::to_owned) })

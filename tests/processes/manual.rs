@@ -477,8 +477,9 @@ fn one_whole_key_signs_from_a_file_a_token_and_a_kms() {
     machines.stop("10.0.0.11");
 
     let mut tokens = Page::open("docs/pkcs11.md");
-    assert!(machines.run("10.0.0.12", &tokens.take("pkcs11-tool")).contains("EDDSA"));
+    // This sets SOFTHSM2_CONF. Without it, the module reads the machine's configuration.
     machines.run("10.0.0.12", &tokens.take("mkdir"));
+    assert!(machines.run("10.0.0.12", &tokens.take("pkcs11-tool")).contains("EDDSA"));
     machines.run_typing("10.0.0.12", &page.take("read -rs PIN"), PIN);
     machines.start_by("10.0.0.12", &tokens.take("PIN="));
     machines.wait_ready("10.0.0.12");

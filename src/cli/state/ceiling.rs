@@ -19,8 +19,8 @@ use crate::watermark::{Event, Record, Refusal, Stored, peek, transition};
 ///
 /// Set the same ceiling on all cosigners of a cluster: those without one continue to sign above it if they
 /// are enough, and a leader with one denies for all. After a reboot, a cosigner adopts the lowest ceiling of the others.
-/// To remove or raise a ceiling, change it on at least a threshold of the cosigners before you start any of those. The
-/// rest can follow later.
+/// To remove or raise a ceiling, change it on all cosigners, and on at least a threshold of them before you start any.
+/// A ceiling that is left on one cosigner protects nothing, and can still come back to the others.
 ///
 /// Before you remove or raise it, stop for good every signer that was set up to begin above it, also one that has not
 /// signed yet: it would sign the same heights. If one has signed, run `cosigner state raise` on all cosigners, too,

@@ -146,7 +146,9 @@ fn two_of_three_sign_v1s_bytes_while_votes_go_on() {
         let mut lines = log.lines().filter(|line| line.contains("cosigner::gave"));
         lines.any(|line| line.contains("\"kind\":\"raw\"") && line.contains(&digest))
     };
-    assert_eq!(cluster.logs().iter().filter(gave).count(), 2, "each member that gave a share");
+    // The coordinator also asks the third member if the first signing set is late.
+    let givers = cluster.logs().iter().filter(gave).count();
+    assert!(givers >= 2, "each member that gave a share logs it, but only {givers} did");
     stop(cluster);
 }
 

@@ -332,7 +332,7 @@ fn raw_bytes_that_an_inactive_key_refuses_name_no_setting() {
     let mut all = healthy();
     all[1].chains[0].key_state = Some("handed_over".into());
     all[1].chains[0].raw_refusal = from(json!({ "form": "celestia", "text": "reason" }));
-    let finding = super::chains::raw_refused(2, &all[1].chains[0]).unwrap().to_string();
+    let finding = chains::raw_refused(2, &all[1].chains[0]).unwrap().to_string();
     assert!(finding.contains("the key is handed over"), "{finding}");
     assert!(!finding.contains("raw_bytes ="), "{finding}");
 }

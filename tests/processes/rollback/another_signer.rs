@@ -1164,7 +1164,7 @@ fn limits(cluster: &Cluster, id: usize) -> (String, Option<i64>) {
 /// Sets a limit on all of 2-of-3, and lifts it on members 1 and 2. Only member 1 has a node.
 fn lifted_on_two(set: &[&str], lift: &[&str]) -> (Cluster, Asker) {
     let mut asker = Asker::listen();
-    let shape = Shape::new(2, 3).validator(1, &asker.address()).log_level(gave::LOG_LEVEL);
+    let shape = Shape::new(2, 3).validator(1, asker.address()).log_level(gave::LOG_LEVEL);
     let mut cluster = Cluster::new(shape.give_up_after("never"));
     asker.verify_with(cluster.public_key());
     cluster.start_all();

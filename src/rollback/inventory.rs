@@ -10,9 +10,9 @@ use tracing::warn;
 use super::now;
 use crate::home::LoadedChain;
 use crate::types::{ChainId, KeyId};
-use crate::watermark::{FileError, Stored, file_name, list, sequence_at};
+use crate::watermark::{FileError, Stored, list, sequence_at};
 
-/// The length of [`file_name`]. Other files are no watermarks, and a boot record may have no room for their names.
+/// The length of [`Stored::file_name`]. Other files are no watermarks, and a boot record may have no room for their names.
 const NAME_BYTES: usize = 43;
 
 pub(super) type Keys = BTreeMap<ChainId, KeyId>;
@@ -49,7 +49,7 @@ impl Inventory {
 
     /// The write count of each readable file, and that of a member's incarnation records.
     pub(super) fn counts(&self, incarnations: u64) -> WriteCounts {
-        let files = self.readable.iter().map(|file| (file_name(&file.chain, &file.key), file.seq));
+        let files = self.readable.iter().map(|file| (file.file_name(), file.seq));
         files.chain([(INCARNATIONS.to_owned(), incarnations)]).collect()
     }
 

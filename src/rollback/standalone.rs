@@ -71,7 +71,7 @@ impl Standalone {
             served.get(&file.chain) == Some(&file.key) && !started.contains(&file.chain)
         };
         let behind = files.iter().filter(is_unseen).filter(|file| is_behind_history(home, file));
-        let behind_history = behind.map(|file| file_name(&file.chain, &file.key)).collect();
+        let behind_history = behind.map(Stored::file_name).collect();
 
         let lacks_a_start = forgotten_start.is_some();
         let disk =

@@ -206,7 +206,7 @@ impl DiskAtStart<'_> {
 
     /// Whether `disk_is_never_restored` counts: the disk is whole, was current in an earlier boot, and nothing has spoken against it
     /// since. Within one boot the boot record decides.
-    pub fn is_first_of_boot(&self) -> bool {
+    fn is_first_of_boot(&self) -> bool {
         let Some((boot, proven_in)) = self.boot.zip(self.never_restored_since) else {
             return false;
         };

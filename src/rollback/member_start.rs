@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use cosigner_core::recovery::UnconfiguredChain;
-use cosigner_core::state_current::{DiskAtStart, Holders, Start};
+use cosigner_core::state_current::{DiskAtStart, Holders, Start, Verdict};
 use getrandom::SysRng;
 use rand_core::TryRng as _;
 use tracing::{info, warn};
@@ -77,7 +77,7 @@ impl MemberStart {
         let is_contradicted = disk.contradiction().is_some();
 
         if !disk.is_proven() && !is_lost {
-            say_why_unproven(membership, &disk, here);
+            say_why_unproven(membership, &disk, start, here);
         }
         say_who_vouched(incarnations, disk.is_proven());
         if is_never_restored {
@@ -256,7 +256,12 @@ fn others(membership: &Membership) -> String {
     if needed >= others.len() { names } else { format!("{needed} of {names}") }
 }
 
-fn say_why_unproven(membership: &Membership, disk: &DiskAtStart<'_>, here: Option<&BootRecord>) {
+fn say_why_unproven(
+    membership: &Membership,
+    disk: &DiskAtStart<'_>,
+    start: Start,
+    here: Option<&BootRecord>,
+) {
     let others = others(membership);
     let proof = here.zip(disk.tag.as_ref()).map(|(it, tag)| it.proves(tag, &disk.writes));
     let other_tag =
@@ -268,9 +273,11 @@ fn say_why_unproven(membership: &Membership, disk: &DiskAtStart<'_>, here: Optio
         .and_then(|it| disk.foreign_file(it));
     if let Some(why) = other_tag.or_else(|| disk.contradiction()) {
         warn!(%why, "this disk has gone back in time: signs nothing until {others} have answered");
+    } else if let Verdict::RolledBack(why) = disk.verdict() {
+        warn!(%why, "this disk was found to be rolled back: signs nothing until {others} have answered");
     } else if let Some(file) = foreign {
         warn!(%file, "this watermark file was written by another process than the last one here: asking the other cosigners");
-    } else if disk.is_first_of_boot() {
+    } else if matches!(start, Start::StateRecovery(it) if it.is_operator_trusted()) {
         info!(
             "first start since this machine started, and its disk is never restored: asks {others}, but does not wait for them"
         );

@@ -279,7 +279,9 @@ fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
     change_state(&scene, 1, |batch| put_proven_in(batch, BootId([7; 16])));
     scene.cluster.start(1);
     scene.cluster.wait_fenced_for(1, &[3]);
-    assert!(scene.cluster.log(1).contains("disk_is_never_restored does not count"));
+    let log = scene.cluster.log(1);
+    assert!(log.contains("disk_is_never_restored does not count"), "{log}");
+    assert!(log.contains("found to be rolled back") && !log.contains("does not wait"), "{log}");
 }
 
 #[test]

@@ -14,7 +14,7 @@ use crate::participant::Participant;
 use crate::protocol::{KnownSigners, KnownWatermark, RecoveryAnswer, RecoveryBody};
 use crate::state_current::{Adoption, MustAsk};
 use crate::types::{ChainId, Incarnation, KeyId, MemberId, UnixMillis};
-use crate::watermark::{JumpLimit, Mark, Transition};
+use crate::watermark::{JumpLimit, Mark, Transition, without_limits_lifted_here};
 use answers::RecoveryAnswers;
 pub use answers::{PassedOver, Progress};
 pub use unserved::{UnconfiguredChain, UnservedChains, UnservedKey};
@@ -109,7 +109,8 @@ impl Recovery {
         unserved: &mut UnservedChains,
         now: UnixMillis,
     ) -> Result<Adopted, NotAdopted> {
-        if !self.is_enough(own, now) && !self.must_ask.is_operator_trusted {
+        let is_incomplete = !self.is_enough(own, now);
+        if is_incomplete && !self.must_ask.is_operator_trusted {
             return Err(NotAdopted::TooFewAnswers);
         }
         let answers = &self.answers;
@@ -123,8 +124,13 @@ impl Recovery {
             return Err(news.unwrap_or(NotAdopted::TooFewAnswers));
         }
         let keys = own.keys().into_iter();
-        let merged =
-            |(chain, key)| own.merge(&chain, &told(&chain, &key), 0, now).map(|it| (chain, it));
+        let merged = |(chain, key)| {
+            let mut told = told(&chain, &key);
+            if let Some((record, _)) = own.readable(&chain, &key).filter(|_| is_incomplete) {
+                told = without_limits_lifted_here(record, &told);
+            }
+            own.merge(&chain, &told, 0, now).map(|it| (chain, it))
+        };
         let served: Vec<(ChainId, Transition)> = keys.filter_map(merged).collect();
         let mut reported = answers.reported_chains();
         reported.retain(|(chain, key)| own.key_id(chain) != Some(*key));

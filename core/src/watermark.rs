@@ -46,6 +46,7 @@ pub use boot_record::{
 };
 pub use denial::Denial;
 pub use disk::{FileDisk, SlotDisk};
+pub(crate) use epoch::without_limits_lifted_here;
 pub use epoch::{Epoch, Epochs};
 pub use fault::{Fault, FileError};
 pub use file::repair::{Opened, ReadFile, Repair, sequence_at};

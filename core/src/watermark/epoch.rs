@@ -67,30 +67,52 @@ pub(super) fn without_superseded_limits(
     let active: Vec<&Record> =
         own.into_iter().chain(serving).filter(|record| record.state().is_active()).collect();
 
-    let current = |peer: &Told| {
-        let (mut record, epochs) = (peer.record.clone(), peer.record.epochs());
-        let is_superseded = |epoch: Epoch, lifted_in: &dyn Fn(&Record) -> Epoch| {
-            let later = active.iter().filter(|other| lifted_in(other) > epoch);
-            epoch != Epoch::NONE && later.count() >= needed
-        };
-
-        // That peer still does not sign, which is all that "left out" says.
-        if record.elsewhere() == Some(Elsewhere::HandedOver)
-            && is_superseded(epochs.handover, &|other| other.epochs().handover)
-        {
-            record = record.with_elsewhere(Some(Elsewhere::LeftOut));
-        }
-
-        if let Some(ceiling) = record.set_ceiling() {
-            let lifted_in = |other: &Record| match other.set_ceiling() {
-                Some(own) if own <= ceiling => Epoch::NONE,
-                _ => other.epochs().ceiling,
-            };
-            if is_superseded(epochs.ceiling, &lifted_in) {
-                record = record.with_ceiling(None);
-            }
-        }
-        Told { record, is_served: peer.is_served }
+    let current = |peer: &Told| Told {
+        record: without_lifted(&peer.record, &active, needed),
+        is_served: peer.is_served,
     };
     told.iter().map(current).collect()
+}
+
+/// The reports without the limits that this cosigner has lifted later. Only for a start that may
+/// sign without any answer, and so cannot wait until a threshold shows a limit to be superseded.
+pub(crate) fn without_limits_lifted_here(own: &Record, told: &[Told]) -> Vec<Told> {
+    let active = Vec::from_iter(own.state().is_active().then_some(own));
+
+    let current = |peer: &Told| {
+        let record = without_lifted(&peer.record, &active, 1);
+        if record.elsewhere() == peer.record.elsewhere() {
+            return Told { record, is_served: peer.is_served };
+        }
+        // "Left out" from the only peer that has answered would stop the key, too.
+        Told { record: record.with_elsewhere(None), is_served: false }
+    };
+    told.iter().map(current).collect()
+}
+
+/// A peer's record without the limits that `needed` of the `active` records have lifted later.
+fn without_lifted(peer: &Record, active: &[&Record], needed: usize) -> Record {
+    let (mut record, epochs) = (peer.clone(), peer.epochs());
+    let is_superseded = |epoch: Epoch, lifted_in: &dyn Fn(&Record) -> Epoch| {
+        let later = active.iter().filter(|other| lifted_in(other) > epoch);
+        epoch != Epoch::NONE && later.count() >= needed
+    };
+
+    // That peer still does not sign, which is all that "left out" says.
+    if record.elsewhere() == Some(Elsewhere::HandedOver)
+        && is_superseded(epochs.handover, &|other| other.epochs().handover)
+    {
+        record = record.with_elsewhere(Some(Elsewhere::LeftOut));
+    }
+
+    if let Some(ceiling) = record.set_ceiling() {
+        let lifted_in = |other: &Record| match other.set_ceiling() {
+            Some(own) if own <= ceiling => Epoch::NONE,
+            _ => other.epochs().ceiling,
+        };
+        if is_superseded(epochs.ceiling, &lifted_in) {
+            record = record.with_ceiling(None);
+        }
+    }
+    record
 }

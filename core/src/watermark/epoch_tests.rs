@@ -3,7 +3,7 @@
 use super::slot::{decode, encode};
 use super::{
     Epoch, Epochs, Event, FileCondition, KeyState, Record, Reports, Stored, Told,
-    has_unconfirmed_limit, transition,
+    has_unconfirmed_limit, transition, without_limits_lifted_here,
 };
 use crate::types::{ChainId, Height, KeyId, Threshold, UnixMillis};
 
@@ -92,6 +92,22 @@ fn a_recovery_waits_for_peers_that_could_show_a_limit_to_be_superseded() {
         assert!(waits(&[&lifted, &stale, &stale]), "{lift:?}");
         assert!(!waits(&[&lifted, &lifted, &stale]), "three have lifted it");
         assert!(!waits(&[&stale, &stale, &stale]), "at most two have");
+    }
+}
+
+#[test]
+fn a_start_that_cannot_wait_ignores_only_a_limit_that_it_has_lifted_later() {
+    let signs_after = |own: &Record, peer: &Record| {
+        signs(own, &without_limits_lifted_here(own, &served(&[peer])))
+    };
+    for (set, lift) in limits() {
+        let stale = after(&untouched(), set, 10);
+        let lifted = after(&stale, lift, 20);
+        assert!(signs_after(&lifted, &stale), "{lift:?}");
+
+        assert!(!signs_after(&untouched(), &stale), "it never had the limit");
+        assert!(!signs_after(&lifted, &after(&stale, set, 30)), "set again");
+        assert!(!signs_after(&lifted, &stale.with_epochs(Epochs::NONE)), "from an earlier release");
     }
 }
 

@@ -1213,6 +1213,39 @@ fn a_ceiling_that_one_cosigner_has_kept_does_not_come_back_to_the_others() {
 }
 
 #[test]
+fn a_trusted_disk_does_not_take_a_lifted_ceiling_back_from_its_only_peer() {
+    let (mut cluster, mut asker) =
+        lifted_on_two(&["ceiling", "--height", "10"], &["ceiling", "--clear"]);
+    for id in [1, 2] {
+        cluster.kill(id);
+        cluster.reboot(id);
+    }
+    let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
+    assert_eq!(code, Some(0), "{said}");
+
+    start(&mut cluster, &[1]);
+    start(&mut cluster, &[2]);
+    assert_eq!([1, 2, 3].map(|id| limits(&cluster, id).1), [None, None, Some(10)]);
+
+    crate::support::cli::hand_over(&cluster, 1);
+    signs(&mut asker, 11, 1);
+}
+
+#[test]
+fn a_ceiling_that_only_one_cosigner_has_cleared_comes_back_to_it() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    signs(&mut asker, 10, 1);
+    for id in stop_all(&mut cluster) {
+        done(&cluster, id, &["ceiling", "--height", "10"]);
+    }
+    done(&cluster, 1, &["ceiling", "--clear"]);
+
+    start(&mut cluster, &[1, 2, 3]);
+    assert_eq!(limits(&cluster, 1).1, Some(10));
+    refuses(&cluster, &mut asker, 11, 1);
+}
+
+#[test]
 fn a_chain_that_all_have_taken_out_stays_out_while_one_disk_after_the_other_is_restored() {
     let (mut cluster, mut asker) = started(Shape::new(2, 3));
     signs(&mut asker, 10, 1);

@@ -16,6 +16,8 @@ use crate::code::root;
 const LONGEST_BUILD: Duration = Duration::from_mins(40);
 /// Tests that a missing guard brings to wait for ever have failed.
 const LONGEST_RUN: Duration = Duration::from_mins(2);
+/// The run with all guards in place has dozens of tests from one file.
+const BASELINE_TIMEOUT: Duration = Duration::from_mins(20);
 
 /// Names the guard that is out, or several with `+` between them; not one of the names that the tests hide from the programs they start.
 const VARIABLE: &str = "GUARD_TAKEN_OUT";
@@ -190,7 +192,8 @@ impl Scratch {
             Some(guard) => program.env(VARIABLE, guard),
             None => program.env_remove(VARIABLE),
         };
-        let (ended, said) = self.run_bounded(program, LONGEST_RUN);
+        let timeout = if out.is_some() { LONGEST_RUN } else { BASELINE_TIMEOUT };
+        let (ended, said) = self.run_bounded(program, timeout);
         let failed = said.lines().filter_map(|line| line.strip_suffix(" ... FAILED"));
         let failed = failed.filter_map(|line| line.strip_prefix("test ")?.rsplit("::").next());
         let failed: BTreeSet<String> = failed.map(str::to_owned).collect();

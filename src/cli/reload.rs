@@ -1,5 +1,6 @@
 //! `reload`.
 
+use std::io::{self, ErrorKind};
 use std::time::{Duration, Instant};
 
 use super::running::no_reply;
@@ -38,11 +39,38 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     print(if changed { "in force\n" } else { "nothing has changed\n" })
 }
 
+/// Sends the request, and waits for a cosigner that is restarting, as it does after its first share.
+fn request(home: &Home, reload: Reload, deadline: Instant) -> io::Result<ControlReply> {
+    let ask = || ask_node(home, &ControlRequest::Reload(reload));
+    let mut reply = ask();
+    if !reply.as_ref().is_err_and(may_be_restarting) {
+        return reply;
+    }
+
+    note(format_args!("waiting for the cosigner to start"));
+    while reply.is_err() && Instant::now() < deadline {
+        std::thread::sleep(ASK_AGAIN);
+        reply = ask();
+    }
+    reply
+}
+
+/// A restart leaves the socket in place, whereas a clean stop removes it.
+fn may_be_restarting(error: &io::Error) -> bool {
+    matches!(
+        error.kind(),
+        ErrorKind::ConnectionRefused
+            | ErrorKind::ConnectionReset
+            | ErrorKind::BrokenPipe
+            | ErrorKind::UnexpectedEof
+    )
+}
+
 /// Has the running node read its home again, and waits for that. Returns whether anything had changed.
 pub(super) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
     let no_reply = |why| no_reply(home, &why, "Its log shows what it does");
     let (began, mut said) = (Instant::now(), String::new());
-    let mut reply = Ok(ask_node(home, &ControlRequest::Reload(reload)).map_err(no_reply)?);
+    let mut reply = Ok(request(home, reload, began + PATIENCE).map_err(no_reply)?);
     loop {
         let (is_late, mut next) = (began.elapsed() > PATIENCE, ControlRequest::Reloaded);
         match reply {

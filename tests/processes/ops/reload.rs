@@ -198,6 +198,24 @@ fn a_node_that_is_stopped_while_it_reloads_stays_stopped() {
 }
 
 #[test]
+fn reload_waits_for_a_cosigner_that_is_restarting_but_not_for_a_stopped_one() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+
+    // A restart in place leaves the same socket behind, but for too short a time to test.
+    cluster.kill(1);
+    let mut command = begin(&cluster, 1, &["reload"]);
+    let mut notes = BufReader::new(command.stderr.take().unwrap()).lines();
+    let first = notes.next().unwrap().unwrap();
+    assert!(first.contains("waiting for the cosigner to start"), "{first}");
+    cluster.start(1);
+    assert_eq!(ended(command), (0, "nothing has changed\n".to_owned()));
+
+    cluster.terminate(1);
+    let (code, said) = ended(begin(&cluster, 1, &["reload"]));
+    assert!(code == 1 && said.contains("no node listens") && !said.contains("waiting"), "{said}");
+}
+
+#[test]
 fn a_first_share_is_used_also_where_it_comes_into_force_after_a_restart() {
     let (mut cluster, _asker) = started(Shape::new(2, 3));
     let (new, address) = admit(&mut cluster);

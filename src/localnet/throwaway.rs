@@ -1,10 +1,14 @@
 //! What a local cluster needs and nobody keeps: a consensus key in the form of CometBFT's `priv_validator_key.json`, and loopback ports
 //! that stay free while a member is dead.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self, UnixDatagram};
 use std::path::Path;
 use std::sync::atomic::{AtomicU16, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -35,15 +39,45 @@ pub fn write_throwaway_key(path: &Path) -> io::Result<PublicKey> {
 const FIRST: u16 = 12_000;
 const COUNT: u16 = 20_000;
 
-static NEXT: AtomicU16 = AtomicU16::new(0);
+/// Ports are reserved in blocks, because each reservation takes a file descriptor.
+const PORTS_PER_BLOCK: u16 = 100;
 
-/// A port that nobody listens on now, and that this process has not given out before.
+static NEXT: AtomicU16 = AtomicU16::new(0);
+static RESERVED: Mutex<Reservations> = Mutex::new(Reservations(BTreeMap::new()));
+
+/// The blocks of ports that this process uses. An unused port looks free to other processes, so each
+/// block is locked by an abstract socket, which ends with the process and leaves no file.
+struct Reservations(BTreeMap<u16, UnixDatagram>);
+
+impl Reservations {
+    /// Returns `false` if another process has the block.
+    fn reserve(&mut self, block: u16) -> io::Result<bool> {
+        if self.0.contains_key(&block) {
+            return Ok(true);
+        }
+
+        let name = net::SocketAddr::from_abstract_name(format!("cosigner-ports-{block}"))?;
+        match UnixDatagram::bind_addr(&name) {
+            Ok(lock) => {
+                self.0.insert(block, lock);
+                Ok(true)
+            }
+            Err(error) if error.kind() == io::ErrorKind::AddrInUse => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// A port that nobody listens on now, and that no running process has received from this function.
 pub fn free_port() -> io::Result<u16> {
     // Processes that run side by side begin at different places.
     let base = (std::process::id() % 400) as u16 * 50;
+    let mut reserved = RESERVED.lock().unwrap_or_else(PoisonError::into_inner);
     for _ in 0..COUNT {
         let offset = base.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % COUNT;
-        if TcpListener::bind(("0.0.0.0", FIRST + offset)).is_ok() {
+        if reserved.reserve(offset / PORTS_PER_BLOCK)?
+            && TcpListener::bind(("0.0.0.0", FIRST + offset)).is_ok()
+        {
             return Ok(FIRST + offset);
         }
     }
@@ -53,4 +87,17 @@ pub fn free_port() -> io::Result<u16> {
 /// The same, where only this machine reaches it.
 pub(super) fn free_address() -> io::Result<SocketAddr> {
     Ok(SocketAddr::from((Ipv4Addr::LOCALHOST, free_port()?)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_port_that_was_given_out_is_not_available_to_another_process() {
+        let block = (free_port().unwrap() - FIRST) / PORTS_PER_BLOCK;
+
+        let mut another_process = Reservations(BTreeMap::new());
+        assert!(!another_process.reserve(block).unwrap());
+    }
 }

@@ -272,6 +272,28 @@ mod tests {
     }
 
     #[test]
+    fn leaving_out_a_stale_key_also_refutes_images_with_more_writes() {
+        let dir = tempfile::tempdir().unwrap();
+        let memory = tempfile::tempdir_in("/dev/shm").unwrap();
+        let home = Home::new(dir.path());
+        let (chain, [key, _]) = with_two_keys(&home, memory.path());
+        let served = BTreeMap::from([(chain.clone(), key)]);
+        let seen = BootRecord::open(memory.path(), &owner_of(&served)).unwrap();
+        seen.begin(&Tag::ALONE, &BTreeMap::from([(file_name(&chain, &key), 9)])).unwrap();
+        leave_out_each(&home);
+
+        // An image from an earlier boot, in which the key is active.
+        fs::remove_dir_all(home.state()).unwrap();
+        fs::create_dir_all(home.watermarks()).unwrap();
+        let active = Record::never_signed(UnixMillis(1));
+        WatermarkFile::create_after(&home.watermarks(), &chain, &key, &active, 1000).unwrap();
+
+        let places = BootRecordPlaces { present: Some(memory.path().to_owned()), earlier: None };
+        let refused = open_checked(&places, &served, &home).map(drop);
+        assert!(matches!(refused, Err(RollbackError::RolledBack { .. })), "{refused:?}");
+    }
+
+    #[test]
     fn an_older_file_stays_older_when_its_chain_is_left_out() {
         let dir = tempfile::tempdir().unwrap();
         let memory = tempfile::tempdir_in("/dev/shm").unwrap();

@@ -73,8 +73,8 @@ fn a_limit_that_all_hold_survives_a_restore_whatever_the_clocks_say() {
         let [early, late] = [1, 50].map(|time| after(&untouched(), set, time));
         assert!(!signs(&image, &served(&[&early, &late])), "{set:?}");
 
-        // Peers that hold the limit in a later epoch have not lifted it. In 3-of-4 two must report it.
-        let of_four = recovered(&image, &served(&[&early, &early, &late]), (3, 4));
+        // A peer that holds the limit in a later epoch has not lifted it. In 3-of-4 two must report it.
+        let of_four = recovered(&image, &served(&[&image, &early, &late]), (3, 4));
         assert!(of_four.check_ceiling(height(10)).is_err(), "{set:?}");
     }
 }

@@ -100,6 +100,12 @@ fn by_environment(home: &Path) {
 }
 
 /// Whether a member waits for no answers any more.
+/// Makes the home look like that of an earlier release, which counts no starts. The start count
+/// would otherwise refuse the disk, and hide whether the boot record does.
+fn forget_start_count(cluster: &Cluster) {
+    fs::remove_file(cluster.home(1).join("state/last_start")).unwrap();
+}
+
 fn is_free(cluster: &Cluster, id: usize) -> Option<()> {
     cluster.fenced(id).is_none().then_some(())
 }
@@ -793,6 +799,7 @@ fn a_command_that_cannot_see_the_boot_record_does_not_make_an_older_disk_look_ne
     signs(&mut asker, 3, 1);
     cluster.terminate(1);
     disk::copy(&image, cluster.home(1));
+    forget_start_count(&cluster);
     fs::remove_file(cluster.home(1).join("state/witness_dir")).unwrap();
     let roots = cluster.memory_of_another_machine();
     for height in ["1000", "999"] {
@@ -820,6 +827,7 @@ fn a_node_alone_tells_two_images_of_its_disk_apart() {
     signs(&mut asker, 26, 1);
     cluster.terminate(1);
     disk::copy(&images[1], cluster.home(1));
+    forget_start_count(&cluster);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }
@@ -1389,6 +1397,7 @@ fn an_older_disk_is_refused_for_a_chain_whose_file_was_damaged_in_this_boot() {
     wait::some(TIMEOUT, || cluster.log(1), || cluster.try_status(1));
     cluster.terminate(1);
     disk::copy(&before, &home);
+    forget_start_count(&cluster);
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3), "{}", cluster.log(1));
 }

@@ -124,6 +124,7 @@ impl Recovery {
             return Err(news.unwrap_or(NotAdopted::TooFewAnswers));
         }
         let keys = own.keys().into_iter();
+        // Only a start on a trusted disk gets here with incomplete answers.
         let merged = |(chain, key)| {
             let mut told = told(&chain, &key);
             if let Some((record, _)) = own.readable(&chain, &key).filter(|_| is_incomplete) {

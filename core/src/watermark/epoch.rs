@@ -3,6 +3,7 @@
 //! A limit spreads in state recovery, so that a restored disk cannot forget it. But a cosigner that
 //! missed the lifting of a limit must not bring it back. Each change of a limit therefore gets a new
 //! epoch, and a peer's limit is ignored if a threshold of cosigners have lifted it in later epochs.
+//! If a start on a trusted disk gets too few answers, its own later lifting is enough.
 //!
 //! Commands run on stopped cosigners, which cannot agree on a counter, so epochs come from the wall
 //! clock. A limit that all cosigners hold does not depend on any clock: while disks are restored one

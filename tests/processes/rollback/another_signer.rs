@@ -99,13 +99,13 @@ fn by_environment(home: &Path) {
     fs::write(home.join("cosigner.toml"), lines.collect::<Vec<_>>().join("\n")).unwrap();
 }
 
-/// Whether a member waits for no answers any more.
 /// Makes the home look like that of an earlier release, which counts no starts. The start count
 /// would otherwise refuse the disk, and hide whether the boot record does.
 fn forget_start_count(cluster: &Cluster) {
     fs::remove_file(cluster.home(1).join("state/last_start")).unwrap();
 }
 
+/// Whether a member waits for no answers any more.
 fn is_free(cluster: &Cluster, id: usize) -> Option<()> {
     cluster.fenced(id).is_none().then_some(())
 }
@@ -1228,8 +1228,7 @@ fn a_trusted_disk_does_not_take_a_lifted_ceiling_back_from_its_only_peer() {
         cluster.kill(id);
         cluster.reboot(id);
     }
-    let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
-    assert_eq!(code, Some(0), "{said}");
+    trust_disk(cluster.home(1));
 
     start(&mut cluster, &[1]);
     start(&mut cluster, &[2]);

@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions, metadata, remove_file};
 use std::io::{self, ErrorKind, Read, Write as _};
+use std::ops::Deref;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
@@ -13,6 +14,34 @@ use crate::types::text_of;
 /// The longest file of text that people write or copy here, in bytes: some ten thousand validators, or several thousand
 /// chains. A parser takes a hundred times as much memory.
 const LONGEST_TEXT: u64 = 4 << 20;
+
+/// A file whose lock ends when it is dropped.
+///
+/// Closing the file is not enough. A child process shares all open files and their locks until it
+/// has loaded its own binary, so a lock could outlive its owner whenever another thread starts one.
+#[derive(Debug)]
+pub struct LockFile(File);
+
+impl From<File> for LockFile {
+    fn from(file: File) -> Self {
+        Self(file)
+    }
+}
+
+impl Deref for LockFile {
+    type Target = File;
+
+    fn deref(&self) -> &File {
+        &self.0
+    }
+}
+
+impl Drop for LockFile {
+    fn drop(&mut self) {
+        // If this fails, closing the last descriptor still ends the lock.
+        let _ = self.0.unlock();
+    }
+}
 
 /// Writes a new file that only its owner can use (mode 0600). After an error there is none.
 ///
@@ -163,6 +192,19 @@ mod tests {
             assert_eq!(read(path).unwrap(), b"first");
         }
         assert_eq!(read_dir(root.path()).unwrap().count(), 2, "nothing else is left");
+    }
+
+    #[test]
+    fn a_lock_ends_with_its_owner_although_another_descriptor_is_open() {
+        let named = NamedTempFile::new().unwrap();
+        let owner = LockFile::from(named.reopen().unwrap());
+        owner.try_lock().unwrap();
+        // A child process has such a copy between `fork` and `exec`.
+        let _inherited = owner.try_clone().unwrap();
+        named.as_file().try_lock().unwrap_err();
+
+        drop(owner);
+        named.as_file().try_lock().unwrap();
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! The home directory: its paths, the text in it, its modes, its lock.
 
-use std::fs::{self, File, OpenOptions, TryLockError};
+use std::fs::{self, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
@@ -11,6 +11,7 @@ use crate::access::{exposed_at, user_name, writable_at};
 use crate::config::{
     ConfigError, EffectiveSetting, Overrides, Settings, effective_settings, parse_cluster,
 };
+use crate::fs::LockFile;
 use crate::fs::{read_text, shell};
 use crate::types::Cluster;
 
@@ -34,7 +35,7 @@ pub struct Home {
 /// Held while a process uses a home. The kernel frees it with the process, however that ends.
 #[derive(Debug)]
 pub struct HomeLock {
-    _file: File,
+    _file: LockFile,
 }
 
 /// Why a home was refused. All of these are about safety: exit code 3.
@@ -227,7 +228,7 @@ impl Home {
             Err(source) => return Err(HomeError::Io { path, source }),
         };
         match file.try_lock() {
-            Ok(()) => Ok(HomeLock { _file: file }),
+            Ok(()) => Ok(HomeLock { _file: file.into() }),
             Err(TryLockError::WouldBlock) => Err(HomeError::InUse { path }),
             Err(TryLockError::Error(source)) => Err(HomeError::Io { path, source }),
         }

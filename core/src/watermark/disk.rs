@@ -11,6 +11,7 @@ use rustix::io::{Errno, ReadWriteFlags, pwritev2};
 use super::fault::{Fault, FileError};
 use super::slot::SLOT_BYTES;
 use crate::access::exposed;
+use crate::fs::LockFile;
 
 /// A watermark file is shorter. A longer one is refused without reading the rest.
 const READ_LIMIT_BYTES: u64 = 65_536;
@@ -41,7 +42,7 @@ pub trait SlotDisk {
 #[derive(Debug)]
 pub struct FileDisk {
     path: PathBuf,
-    file: File,
+    file: LockFile,
     /// Device and inode of the open file.
     identity: (u64, u64),
 }
@@ -56,7 +57,7 @@ impl FileDisk {
     }
 
     fn open_and_lock(path: &Path) -> Result<Self, Fault> {
-        let file = open(path, OpenOptions::new().read(true).write(true))?;
+        let file = LockFile::from(open(path, OpenOptions::new().read(true).write(true))?);
         let metadata = file.metadata().map_err(Fault::io("look at"))?;
         if let Some(mode) = exposed(&file).map_err(Fault::io("look at"))? {
             return Err(Fault::Mode { path: path.to_owned(), mode });
@@ -104,7 +105,7 @@ impl SlotDisk for FileDisk {
     /// not used: on Linux it means `O_SYNC`, which also writes the file's times each time.)
     fn write_slot(&mut self, index: usize, slot: &[u8; SLOT_BYTES]) -> io::Result<()> {
         let offset = if index == 0 { 0 } else { SLOT_BYTES as u64 };
-        match pwritev2(&self.file, &[IoSlice::new(slot)], offset, ReadWriteFlags::DSYNC) {
+        match pwritev2(&*self.file, &[IoSlice::new(slot)], offset, ReadWriteFlags::DSYNC) {
             Ok(SLOT_BYTES) => Ok(()),
             Err(Errno::NOSYS) => write_then_sync(&self.file, slot, offset),
             other => Err(other.map_or_else(Into::into, |_| io::ErrorKind::WriteZero.into())),
@@ -129,7 +130,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let file = File::create_new(dir.path().join("here")).unwrap();
         let at = |path: &str| {
-            let (path, file) = (dir.path().join(path), file.try_clone().unwrap());
+            let (path, file) = (dir.path().join(path), file.try_clone().unwrap().into());
             FileDisk { path, file, identity: (0, 0) }.is_in_place()
         };
         assert!(!at("gone").unwrap());
@@ -165,7 +166,7 @@ mod tests {
             "the same without the demand: {plain}"
         );
 
-        let mut disk = FileDisk { path: path.to_owned(), file, identity: (0, 0) };
+        let mut disk = FileDisk { path: path.to_owned(), file: file.into(), identity: (0, 0) };
         let written = disk.write_slot(0, &[0; SLOT_BYTES]).unwrap_err();
         assert_eq!(written.kind(), io::ErrorKind::Unsupported, "{written}");
         let read = disk.read().unwrap_err();

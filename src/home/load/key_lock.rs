@@ -12,6 +12,7 @@ use std::sync::Arc;
 use super::LoadError;
 use crate::backend::{FileSource, KeyFault, Permit, Signatures, Source, WholeKey};
 use crate::config::{ChainSettings, KeySource};
+use crate::fs::LockFile;
 use crate::types::{ChainId, PublicKey};
 
 /// A key in a file, used under the file's lock alone. The kernel frees it with the process.
@@ -19,7 +20,7 @@ pub(super) struct LockedKey {
     path: PathBuf,
     sharing: Sharing,
     /// `None` as long as there is no file. Held as long as anybody can use the key.
-    lock: Option<Arc<File>>,
+    lock: Option<Arc<LockFile>>,
     key: Box<dyn WholeKey>,
 }
 
@@ -89,7 +90,7 @@ impl LockedKey {
             Sharing::Members => file.try_lock_shared(),
             Sharing::Nobody => file.try_lock(),
         }?;
-        self.lock = Some(Arc::new(file));
+        self.lock = Some(Arc::new(file.into()));
         Ok(())
     }
 

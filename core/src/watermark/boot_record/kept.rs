@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use super::{BootRecordError, Sharing, place};
+use crate::fs::LockFile;
 
 /// The locked file. Whoever empties the directory (a logout, another unit that stops) takes neither what it knows nor the lock:
 /// the next write makes it anew.
@@ -14,9 +15,9 @@ use super::{BootRecordError, Sharing, place};
 pub(super) struct Kept {
     dir: PathBuf,
     path: PathBuf,
-    file: Mutex<File>,
+    file: Mutex<LockFile>,
     /// Files that no other process may write meanwhile, whatever home they are in.
-    locks: Mutex<Vec<(PathBuf, Sharing, File)>>,
+    locks: Mutex<Vec<(PathBuf, Sharing, LockFile)>>,
 }
 
 impl Kept {
@@ -46,7 +47,7 @@ impl Kept {
     }
 
     /// The file, made anew if it was removed.
-    pub(super) fn present(&self) -> io::Result<MutexGuard<'_, File>> {
+    pub(super) fn present(&self) -> io::Result<MutexGuard<'_, LockFile>> {
         let mut file = self.file();
         if file.metadata()?.nlink() == 0 {
             match self.made_anew(&file) {
@@ -60,7 +61,7 @@ impl Kept {
         Ok(file)
     }
 
-    fn made_anew(&self, removed: &File) -> Result<File, BootRecordError> {
+    fn made_anew(&self, removed: &File) -> Result<LockFile, BootRecordError> {
         let file = place::open(&self.dir, &self.path)?;
         let copy = || {
             let mut content = vec![0; usize::try_from(removed.metadata()?.len()).unwrap_or(0)];
@@ -77,11 +78,11 @@ impl Kept {
         Ok(file)
     }
 
-    fn file(&self) -> MutexGuard<'_, File> {
+    fn file(&self) -> MutexGuard<'_, LockFile> {
         self.file.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn locks(&self) -> MutexGuard<'_, Vec<(PathBuf, Sharing, File)>> {
+    fn locks(&self) -> MutexGuard<'_, Vec<(PathBuf, Sharing, LockFile)>> {
         self.locks.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
@@ -89,7 +90,7 @@ impl Kept {
     #[cfg(test)]
     pub(super) fn broken() -> Self {
         let path = PathBuf::from("/dev/null");
-        let file = Mutex::new(File::open(&path).unwrap());
+        let file = Mutex::new(File::open(&path).unwrap().into());
         Self { dir: PathBuf::new(), path, file, locks: Mutex::default() }
     }
 }

@@ -13,6 +13,7 @@ use rustix::process::geteuid;
 
 use super::BootRecordError;
 use super::format::ENTRY_BYTES;
+use crate::fs::LockFile;
 
 /// `TMPFS_MAGIC` and `RAMFS_MAGIC` of `linux/magic.h`.
 const IN_MEMORY: [u32; 2] = [0x0102_1994, 0x8584_58f6];
@@ -35,7 +36,8 @@ pub(super) fn lock_name(name: &str) -> String {
 
 /// Whether another process holds this lock, and shares it with nobody.
 pub(super) fn is_held_alone(lock: &Path) -> bool {
-    File::open(lock).is_ok_and(|it| matches!(it.try_lock_shared(), Err(TryLockError::WouldBlock)))
+    let file = File::open(lock).map(LockFile::from);
+    file.is_ok_and(|file| matches!(file.try_lock_shared(), Err(TryLockError::WouldBlock)))
 }
 
 /// When the name of a cluster was last written into this lock.
@@ -44,7 +46,7 @@ pub(super) fn shared_since(lock: &Path) -> Option<SystemTime> {
 }
 
 /// Opens and locks the file. Creates it and its directory if they are missing.
-pub(super) fn open(dir: &Path, path: &Path) -> Result<File, BootRecordError> {
+pub(super) fn open(dir: &Path, path: &Path) -> Result<LockFile, BootRecordError> {
     check_directory(dir)?;
     open_in(dir, path, Sharing::Nobody)
 }
@@ -59,12 +61,16 @@ pub enum Sharing {
 }
 
 /// The same in a directory that was checked.
-pub(super) fn open_in(dir: &Path, path: &Path, sharing: Sharing) -> Result<File, BootRecordError> {
+pub(super) fn open_in(
+    dir: &Path,
+    path: &Path,
+    sharing: Sharing,
+) -> Result<LockFile, BootRecordError> {
     let mut options = OpenOptions::new();
     options.read(true).write(true).create(true).truncate(false).mode(0o600);
     // Do not follow a link, which could lead to a disk.
     options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
-    let file = options.open(path).map_err(BootRecordError::io(path, "open"))?;
+    let file = LockFile::from(options.open(path).map_err(BootRecordError::io(path, "open"))?);
     check_in_memory(path, &file)?;
     give_to_owner_of(dir, &file).map_err(BootRecordError::io(path, "give away"))?;
     lock(&file, sharing).map_err(|error| match error {

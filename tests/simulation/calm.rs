@@ -131,7 +131,13 @@ impl World {
     }
 
     fn fresh_fields(&mut self) -> Fields {
-        let height = self.highest() + 1;
+        // A request that is still unanswered has moved no watermark yet, but would conflict.
+        let requests = self.validators.requests.values();
+        let pending: Vec<i64> = requests.map(|it| it.fields.hrs().height.get()).collect();
+        let mut height = self.highest() + 1;
+        while pending.contains(&height) {
+            height += 1;
+        }
         self.validators.highest = height;
         let seconds = i64::try_from(self.now / SECOND).unwrap();
         prevote(Height::new(height).unwrap(), 1, seconds)

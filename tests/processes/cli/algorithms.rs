@@ -245,30 +245,22 @@ fn a_cluster_exports_the_replicated_signature_of_every_algorithm() {
         let leader = cluster.wait_leader();
         let other = if leader == 2 { 3 } else { 2 };
         asker.verify_with(cluster.public_key());
+        // A leader appends an empty entry first. The next one is the signature, after the reply.
+        let applied = |id: usize| cluster.status(id)["raft_applied"].as_u64();
+        wait::until(PATIENCE, || "the leader's first entry".into(), || applied(leader) > Some(0));
+        let before = applied(leader);
         let ending = asker.ask(&Ask::new(Kind::Precommit, 9, [7; 32]), PATIENCE);
         assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
-        let verifier = Verifier::new(&cluster.public_key()).unwrap();
-        // Raft takes the signature after the reply, and a follower that has just started has to catch up first.
-        let exported = wait::some(
+        wait::until(
             PATIENCE,
-            || "an exported signature".into(),
-            || {
-                let applied = |id: usize| cluster.status(id)["raft_applied"].as_u64();
-                if applied(other) < applied(leader) {
-                    return None;
-                }
-                cluster.terminate(other);
-                let (home, file) = (text(cluster.home(other)), cluster.directory().join("export"));
-                let export = done(&["state", "export", "--home", home]);
-                // It signs on, and takes the signature over.
-                fs::write(&file, &export).unwrap();
-                done(&["state", "import", "--home", home, "--from", "cometbft", text(&file)]);
-                cluster.start(other);
-                cluster.wait_ready(other);
-                let state: Value = serde_json::from_str(&export).unwrap();
-                state["signature"].is_string().then_some(state)
-            },
+            || "the signature to be replicated".into(),
+            || applied(other) > before,
         );
+
+        cluster.terminate(other);
+        let export = done(&["state", "export", "--home", text(cluster.home(other))]);
+        let exported: Value = serde_json::from_str(&export).unwrap();
+        let verifier = Verifier::new(&cluster.public_key()).unwrap();
         let signature = BASE64.decode(exported["signature"].as_str().unwrap()).unwrap();
         let bytes = hex::decode(exported["signbytes"].as_str().unwrap()).unwrap();
         assert!(verifier.accepts(&bytes, &Signature::new(algorithm, signature)), "{exported}");

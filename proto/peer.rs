@@ -154,6 +154,9 @@ pub struct KnownWatermark {
     /// The version of the handover, or of the activation after it. 0 if it has none.
     #[prost(uint64, tag = "10")]
     pub handover_epoch: u64,
+    /// If the key is left out because it is suspended, the height of the foreign vote. Otherwise 0.
+    #[prost(int64, tag = "11")]
+    pub suspended_at: i64,
     /// Absent for a key that has never signed.
     #[prost(oneof = "known_watermark::Mark", tags = "3, 4")]
     pub mark: ::core::option::Option<known_watermark::Mark>,

@@ -30,6 +30,8 @@ mod peer_id;
 mod provision;
 mod reload;
 mod reshare;
+mod resume;
+mod rpc;
 mod running;
 mod share;
 mod show;
@@ -96,6 +98,7 @@ enum Command {
     Propose(change::propose::Args),
     Approve(change::approve::Args),
     Begin(begin::Args),
+    Resume(resume::Args),
     Reshare(reshare::Args),
     Localnet(localnet::Args),
     Conformance(conformance::Args),
@@ -210,6 +213,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Propose(args) => change::propose::run(&home()?, &args),
         Command::Approve(args) => change::approve::run(&home()?, &args),
         Command::Begin(args) => begin::run(&home()?, &args),
+        Command::Resume(args) => resume::run(&home()?, &args),
         Command::Start(args) => start::run(&home()?, &args),
         Command::Status(args) => status::run(&home()?, &args),
         Command::Doctor(args) => doctor::run(&home()?, &args),

@@ -31,11 +31,12 @@ pub use networks::{
     required_settings,
 };
 pub use new_home::{
-    NewChain, NewHome, NewNode, validator_table, with_required_settings, with_tables,
+    NewChain, NewHome, NewNode, rpc_line, validator_table, with_required_settings, with_rpc,
+    with_tables,
 };
 pub use read::PublicKeyText;
 pub use settings::{
-    Bech32Prefix, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,
+    Bech32Prefix, ChainCheck, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,
     ServiceKeySettings, ServiceSettings, Settings, TlsFiles, ValidatorSettings,
 };
 pub use shared_settings::{shared_settings, with_shared_settings};

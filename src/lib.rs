@@ -60,6 +60,8 @@ pub mod raft;
 #[doc(hidden)]
 pub mod rollback;
 #[doc(hidden)]
+pub mod rpc;
+#[doc(hidden)]
 pub mod service;
 #[doc(hidden)]
 pub mod signing;

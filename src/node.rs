@@ -11,13 +11,14 @@
 
 mod background;
 mod begin_keeper;
-mod block_check;
 mod certificate_keeper;
+mod chain_check;
 mod chains;
 mod change_keeper;
 mod clock;
 mod compute;
 mod control_socket;
+mod cutover_watch;
 mod deferred_work;
 mod drain;
 mod engine_thread;
@@ -48,6 +49,7 @@ mod unserved_key;
 mod writers;
 
 pub use begin_keeper::{BeginRequest, Beginning, Withdrawal};
+pub use chain_check::{KeyReport, KeyReports, ResumeRequest};
 pub use change_keeper::{
     ChangeRequest, Welcome, ask_for_welcomes, check_change, list_for, roster_of,
 };
@@ -55,6 +57,7 @@ pub use control_socket::line::CertificateChange;
 pub use control_socket::{
     ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, Shard, ask_node,
 };
+pub use cutover_watch::CutoverRpc;
 pub use error::NodeError;
 pub use reload::{Origin, Reload};
 pub use signals::survive_hangup;

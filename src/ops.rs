@@ -2,7 +2,6 @@
 //!
 //! Nothing here decides what is signed. The `node` module supplies the data.
 
-mod client;
 mod connections;
 mod durations;
 mod findings;
@@ -13,13 +12,11 @@ mod log_queue;
 mod metrics;
 mod page;
 mod request_stats;
-mod rpc;
 mod server;
 mod source;
 mod status;
 mod view;
 
-pub use client::{get, get_from};
 pub use durations::{Durations, SharedDurations};
 pub use findings::{Timeline, judge, refusal_status};
 pub use line::{write_line, write_raw_line};
@@ -27,15 +24,14 @@ pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_last;
 pub use metrics::{Metric, Sample, descriptions};
 pub use request_stats::{Answered, RequestStats};
-pub use rpc::{Comparison, LaterVote};
 pub use server::serve;
 pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
-    ChainStatus, ChangeStatus, Counts, Finding, GET_KEY, KeyFaultStatus, LastDenied, LastFailed,
-    LastSignState, LastSigned, Level, MemberStatus, MissingStatus, RawCounts, RawRefusal,
-    RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts, ServiceKeyStatus, ServiceStatus,
-    Status, ValidatorStatus, WatermarkStatus,
+    ChainCheckStatus, ChainStatus, ChangeStatus, Counts, Finding, GET_KEY, KeyFaultStatus,
+    LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus, MissingStatus,
+    RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts,
+    ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

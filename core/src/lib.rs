@@ -14,6 +14,7 @@ pub mod key_share;
 pub mod participant;
 pub mod privval;
 pub mod protocol;
+pub mod provenance;
 pub mod recovery;
 pub mod state_current;
 pub mod types;

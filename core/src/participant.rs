@@ -15,6 +15,7 @@ mod pending_response;
 mod preconditions;
 mod promises;
 mod raw_shares;
+mod testimony;
 mod work;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -26,6 +27,7 @@ use crate::frost::{FrostError, HedgeSecret, NonceCommitment, RawCommitment, comm
 use crate::key::ChainKey;
 use crate::privval::{Extension, Fields};
 use crate::protocol::{Carried, Failure, KnownSigners, Part, ShareRequest, SigningSet};
+use crate::provenance::Agreements;
 use crate::state_current::StateCurrent;
 use crate::types::{
     ChainId, Hrs, Incarnation, MemberId, SetupHash, Threshold, UnixMillis, always_meet,
@@ -104,6 +106,8 @@ struct ChainState {
     unsettled: Option<BTreeSet<MemberId>>,
     /// The highest record agreed to. Its write may still be in flight.
     record: Record,
+    /// The votes agreed to lately, for the chain check.
+    agreements: Agreements,
     /// Receipt of the latest write that returned. `None` while the file is damaged.
     receipt: Option<Watermarked>,
     /// No slot of the file could be read, so `record` is not what this member has signed.
@@ -140,6 +144,7 @@ impl Participant {
                 others: Vec::new(),
                 unsettled: None,
                 unread: starting.record.is_none(),
+                agreements: Agreements::above(starting.record.as_ref().and_then(Record::hrs)),
                 record: starting.record.unwrap_or(Record::never_signed(UnixMillis(0))),
                 receipt: starting.receipt,
                 height_jump: starting.height_jump,
@@ -543,6 +548,7 @@ impl ChainState {
             }
             Decision::Again => None,
         };
+        self.agreements.add(fields);
         if let Some(digest) = digest {
             self.extensions.count(hrs, digest);
         }

@@ -327,6 +327,8 @@ pub struct KnownWatermark {
     pub ceiling: Option<Height>,
     /// Whether another signer may have signed since.
     pub elsewhere: Option<Elsewhere>,
+    /// If it is left out because it is suspended, the height of the foreign vote.
+    pub suspended_at: Option<Height>,
     /// The versions of these two limits.
     pub epochs: Epochs,
     /// It gives no shares of generations before this one.
@@ -341,14 +343,15 @@ impl KnownWatermark {
         let lowest = record.lowest().max(in_force);
         let (mark, ceiling) = (record.mark().cloned(), record.set_ceiling());
         let (elsewhere, epochs) = (record.elsewhere(), record.epochs());
-        Self { chain, key, mark, ceiling, elsewhere, epochs, lowest, is_idle: false }
+        let suspended_at = record.suspended_at();
+        Self { chain, key, mark, ceiling, elsewhere, suspended_at, epochs, lowest, is_idle: false }
     }
 
     /// The same for [`crate::watermark::merge_records`].
     pub fn told(&self, now: UnixMillis) -> Told {
         let Self { ceiling, elsewhere, epochs, lowest, .. } = *self;
         let record = Record::reported(self.mark.clone(), ceiling, elsewhere, epochs, lowest, now);
-        Told { record, is_served: !self.is_idle }
+        Told { record: record.noting_suspension(self.suspended_at), is_served: !self.is_idle }
     }
 }
 

@@ -53,6 +53,15 @@ groups:
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervotesmissed
 
+      - alert: CosignerForeignVote
+        expr: max by (job, chain_id) (cosigner_foreign_vote_height) > 0
+        labels:
+          severity: critical
+        annotations:
+          summary: '{{ $labels.chain_id }}: the cosigners did not make the vote at height {{ $value | printf "%.0f" }}; find the other signer and stop it'
+          command: sudo -u cosigner cosigner status --home /var/lib/cosigner
+          runbook: docs/alerts.md#cosignerforeignvote
+
       # Left out is what slow disks, restarts and `state raise` cause.
       - alert: CosignerMemberMisbehaves
         expr: |
@@ -163,7 +172,7 @@ groups:
       - alert: CosignerFinding
         expr: |
           max by (job, finding, chain_id, peer) (
-            cosigner_finding{finding!~"votes_.*|member_away|members_apart|member_misbehaves|validator_away"}
+            cosigner_finding{finding!~"votes_.*|member_away|members_apart|member_misbehaves|validator_away|foreign_vote|double_sign_evidence"}
               unless on (job, finding) label_replace(cosigner_ready_state, "finding", "$1", "state", "(.*)")
           )
         for: 5m

@@ -1,22 +1,28 @@
 //! `begin`, and what `approve` does for it.
 
+mod search;
+
 use std::io::{self, IsTerminal as _};
 use std::path::PathBuf;
 
 use super::address::{chain_id, unknown_chain, which_chain};
-use super::running::{ask, ask_or_say};
+use super::rpc::{Chain, UrlParser, run_requests};
+use super::running::{ask, ask_or_say, no_reply};
 use super::state::{Program, check_meant, height, now, read_state_file};
 use super::{Failure, note, print};
 use crate::cli::change::approve::is_confirmed;
-use crate::config::Overrides;
 use crate::custody::{LastSigned, NotTheLast, WayBack};
 use crate::home::{Home, consensus_keys};
-use crate::node::{BeginRequest, Beginning, ControlReply, ControlRequest, Withdrawal};
-use crate::ops::{Comparison, LaterVote, get_from};
-use crate::types::{
-    ChainId, Height, HostPort, Hrs, MemberId, PublicKey, members_and_verb, name_members,
+use crate::node::{
+    BeginRequest, Beginning, ControlReply, ControlRequest, CutoverRpc, Withdrawal, ask_node,
 };
+use crate::rpc::RpcUrl;
+use crate::types::{ChainId, Height, MemberId, PublicKey, members_and_verb, name_members};
 use crate::watermark::{Elsewhere, Mark, Record, highest, is_floor, peek};
+use search::{Options, check_chain};
+
+/// What to do if the running cosigner does not answer.
+const WITHOUT_REPLY: &str = "It may have approved all the same: run this again, or start the old signer only when `cosigner approve --withdraw` says so";
 
 /// How to do without a file that is refused.
 const OTHERWISE: &str =
@@ -29,9 +35,10 @@ const OTHERWISE: &str =
 /// many have approved as sign together; the rest follows by itself. It also takes back a chain that was handed over: approve that on all.
 /// If another state turns up after the chain has begun, give it to every cosigner: each raises its watermark.
 ///
-/// The state is refused if the blocks of the chain have a later vote of this validator, or if it is more than 1000 blocks old, or older
-/// than all that the node has kept; --state-height, if that height has a block. The blocks are seen with --rpc, or with `rpc` in the
-/// [[chain]] of cosigner.toml.
+/// With --rpc, or with `rpc` in the [[chain]] of cosigner.toml, the state is compared with the chain. It is refused if a block or the
+/// open height has a later vote of this validator, or if it is older than 1000 blocks or than all that the node has kept. --state-height
+/// is refused if that height has a block, or is more than 1000 blocks ahead. An error of the RPC refuses the state, too, unless no node in
+/// cosigner.toml accepts a connection. The cosigner keeps comparing until the key is active, and a later vote withdraws its approval.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -40,9 +47,10 @@ Examples:
   ssh 10.0.0.1 cat .gaia/data/priv_validator_state.json | cosigner begin --state-file -
   cosigner begin --from tmkms --state-file cosmoshub-4-consensus.json
   cosigner begin --state-height 21000010
+  cosigner begin --from-chain --rpc http://10.0.0.2:26657
 
 `cosigner state import --help` names the files of each program. An approval ends when the node starts anew.
-Exit codes: 0 approved; 1 no node runs; 2 a file is unfit, or the cosigners refuse the state; 3 the chain's blocks contradict it,
+Exit codes: 0 approved; 1 the cosigner is not running, or the RPC fails; 2 a file is unfit, or the cosigners refuse the state; 3 the chain's blocks contradict it,
 you said no, or other cosigners have begun below it.",
     group = clap::ArgGroup::new("state").required(true)
 )]
@@ -60,16 +68,36 @@ pub(super) struct Args {
     /// Instead of a file: sign nothing at or below this height, which the chain has not reached
     #[arg(long, value_name = "H", group = "state", value_parser = height)]
     state_height: Option<Height>,
-    /// The RPC of a node of the chain that still runs
-    #[arg(long, value_name = "URL", value_parser = HostPort::of_rpc)]
-    rpc: Option<HostPort>,
+    /// Instead of a file: wait until five new blocks in a row have no vote of this validator, and start above the open height
+    #[arg(long, group = "state")]
+    from_chain: bool,
+    /// The RPC of a node of the chain that still runs; may be repeated [default: `rpc` in cosigner.toml]
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    rpc: Vec<RpcUrl>,
+    /// Accept a --state-height that is more than 1000 blocks ahead of the chain
+    #[arg(long, requires = "state_height")]
+    far_ahead: bool,
+    /// Do not compare the state with the chain. Only if no RPC works, and you are sure that the state is the last one
+    #[arg(long, conflicts_with_all = ["rpc", "from_chain"])]
+    skip_chain_check: bool,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
-    let (chain, key) = waiting_key(home, args.chain_id.as_ref())?;
-    let last = LastSigned::of(&chain, &args.mark(home, &chain, &key)?);
-    let is_unreached = args.state_height.is_some();
-    check_blocks(home, &chain, &key, last.hrs, args.rpc.as_ref(), is_unreached)?;
+    let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    let rpc = Chain::find(home, &chain, &key, &args.rpc)?.filter(|_| !args.skip_chain_check);
+    let floor = match (args.from_chain, &rpc) {
+        (true, Some(rpc)) => Some(run_requests(rpc.wait_until_unused())?),
+        (true, None) => {
+            return Err(Failure::usage("--from-chain needs --rpc URL, or `rpc` in cosigner.toml"));
+        }
+        (false, _) => args.state_height,
+    };
+    let last = LastSigned::of(&chain, &args.mark(home, &chain, &key, floor)?);
+    let is_unreached = floor.is_some();
+    let options =
+        Options { is_given_height: args.state_height.is_some(), may_be_far: args.far_ahead };
+    let watched = check_chain(rpc.as_ref(), last.hrs, options)?;
+
     let record = peek(&home.watermarks(), &chain, &key.id()).ok().map(|it| it.record);
     let exported = record.filter(|it| it.elsewhere() == Some(Elsewhere::HandedOver));
     // The node takes every floor for the operator's word: only here is it known to come from a file.
@@ -87,16 +115,23 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         ));
     }
     // In a script, the command itself is the operator's word.
-    approve(home, chain, &key, last, !io::stdin().is_terminal()).map(|unheard| warn_of(&unheard))
+    approve(home, chain, &key, last, watched, !io::stdin().is_terminal())
+        .map(|unheard| warn_of(&unheard))
 }
 
 impl Args {
-    fn mark(&self, home: &Home, chain: &ChainId, key: &PublicKey) -> Result<Mark, Failure> {
+    fn mark(
+        &self,
+        home: &Home,
+        chain: &ChainId,
+        key: &PublicKey,
+        floor: Option<Height>,
+    ) -> Result<Mark, Failure> {
         let read =
             |path: &PathBuf| read_state_file(home, path, self.from.into(), chain, key, OTHERWISE);
         let in_files: Vec<Option<Mark>> =
             self.state_files.iter().map(read).collect::<Result<_, _>>()?;
-        let given = self.state_height.map(|height| Record::floor(height, now()).mark().cloned());
+        let given = floor.map(|height| Record::floor(height, now()).mark().cloned());
         highest(in_files.into_iter().chain(given)).ok_or_else(|| {
             Failure::refused(format!(
                 "this state says that the key has never signed; a node with a remote signer has such a file, too. Give that of the \
@@ -107,84 +142,16 @@ impl Args {
 }
 
 /// The chain that was named, or the only one: a state that is meant for one chain never begins another.
-fn waiting_key(home: &Home, named: Option<&ChainId>) -> Result<(ChainId, PublicKey), Failure> {
+pub(super) fn chosen_key(
+    home: &Home,
+    named: Option<&ChainId>,
+) -> Result<(ChainId, PublicKey), Failure> {
     let keys = consensus_keys(home)?;
     let only = keys.keys().next().filter(|_| keys.len() == 1);
     let chain = named.or(only).ok_or_else(|| which_chain(keys.keys()))?;
     check_meant(home, named, chain, |_| true)?;
     let key = keys.get(chain).ok_or_else(|| unknown_chain(chain, keys.keys()))?;
     Ok((chain.clone(), key.clone()))
-}
-
-/// Refuses a state that is older than a vote in the chain's blocks, and a height that the operator says `is_unreached` if it has a block.
-/// Only a node that was `named` has to answer: that of the settings may be the validator, which stands still.
-fn check_blocks(
-    home: &Home,
-    chain: &ChainId,
-    key: &PublicKey,
-    last: Hrs,
-    named: Option<&HostPort>,
-    is_unreached: bool,
-) -> Result<(), Failure> {
-    let settings = home.settings(&Overrides::default())?;
-    let set = settings.chains.iter().find(|it| it.id == *chain).and_then(|it| it.rpc.as_ref());
-    let Some(rpc) = named.or(set) else {
-        note(format_args!(
-            "not compared with the chain's blocks on this member: no RPC is known here"
-        ));
-        return Ok(());
-    };
-    let get = |path: &str| get_from(rpc, path).map(|(_, body)| body);
-    let blocks = Comparison::new(get, chain.to_string(), hex::encode(key.address()));
-    note(format_args!("comparing with the blocks at http://{rpc}"));
-    // Only a floor is ahead of its chain. A vote follows the block before it.
-    let is_behind = |latest: i64| !is_floor(last) && latest.saturating_add(1) < last.height.get();
-    let searched = match is_unreached {
-        true => blocks.newest().map(LaterVote::NoneUpTo),
-        false => blocks.precommit_after(last),
-    };
-    let searched = searched.and_then(|searched| match searched {
-        LaterVote::NoneUpTo(latest) if is_behind(latest) => {
-            Err(format!("its node is at height {latest}, and the state at {}", last.height))
-        }
-        LaterVote::NoneUpTo(latest) if blocks.is_catching_up()? => {
-            Err(format!("its node is still catching up, at height {latest}"))
-        }
-        searched => Ok(searched),
-    });
-    match searched {
-        Ok(LaterVote::NoneUpTo(latest)) if is_unreached && latest >= last.height.get() => {
-            return Err(Failure::refused(format!(
-                "the chain has reached height {}, and the old signer may have signed there: give --state-height some blocks above \
-                 that. Nothing was approved",
-                latest.saturating_add(1)
-            )));
-        }
-        Ok(LaterVote::NoneUpTo(latest)) => {
-            note(format_args!("those up to height {latest} have no later vote of this validator"));
-        }
-        Ok(LaterVote::Found(later)) => {
-            return Err(Failure::refused(format!(
-                "block {} has a vote of this validator, and the state ends at {last}: the state is not the last one, or the old signer \
-                 still runs. Stop it for good, and copy its state again. Nothing was approved",
-                later.height
-            )));
-        }
-        Ok(LaterVote::NotSearched(height)) => {
-            return Err(Failure::refused(format!(
-                "the state ends at {last}, and the blocks from there to {height} are too old to be searched for a later vote: it may not \
-                 be the last state. Stop the old signer for good, and run `cosigner begin --state-height H`, with a height that the chain \
-                 has not reached. Nothing was approved"
-            )));
-        }
-        Err(why) if named.is_some() => {
-            return Err(Failure::failed(format!(
-                "--rpc http://{rpc}: {why}. Nothing was approved"
-            )));
-        }
-        Err(why) => note(format_args!("not compared with the chain's blocks: http://{rpc}: {why}")),
-    }
-    Ok(())
 }
 
 /// Approves the state that another member has. Returns whether there was one.
@@ -199,11 +166,16 @@ pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> 
         members_and_verb(&by, "has", "have")
     ));
     warn_of(&unheard);
-    let (chain, key) = waiting_key(home, Some(&chain))?;
-    if !has_begun {
-        check_blocks(home, &chain, &key, last.hrs, None, false)?;
-    }
-    approve(home, chain, &key, last, yes).map(|_| true)
+    let (chain, key) = chosen_key(home, Some(&chain))?;
+    let watched = match has_begun {
+        true => None,
+        false => check_chain(
+            Chain::find(home, &chain, &key, &[])?.as_ref(),
+            last.hrs,
+            Options::default(),
+        )?,
+    };
+    approve(home, chain, &key, last, watched, yes).map(|_| true)
 }
 
 /// Returns the holders that have not answered.
@@ -212,6 +184,7 @@ fn approve(
     chain: ChainId,
     key: &PublicKey,
     last: LastSigned,
+    watched: Option<CutoverRpc>,
     yes: bool,
 ) -> Result<Vec<MemberId>, Failure> {
     match is_floor(last.hrs) {
@@ -232,9 +205,9 @@ fn approve(
     {
         return Err(Failure::refused("nothing was approved"));
     }
+    keep_watching(home, &chain, watched)?;
     let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
-    let hint = "It may have approved all the same: run this again, or start the old signer only when `cosigner approve --withdraw` says so";
-    let ControlReply::Beginning(beginning) = ask_or_say(home, &request, hint)? else {
+    let ControlReply::Beginning(beginning) = ask_or_say(home, &request, WITHOUT_REPLY)? else {
         return print("the chain has begun here already\n").map(|()| Vec::new());
     };
     if beginning.is_late() {
@@ -253,6 +226,19 @@ fn approve(
         ),
     })?;
     Ok(unheard)
+}
+
+/// Has the running cosigner search the chain until the key is active.
+fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Result<(), Failure> {
+    let is_wanted = rpc.is_some();
+    let request = ControlRequest::Begin(BeginRequest::Watch(chain.clone(), rpc));
+    let reply = ask_node(home, &request).map_err(|why| no_reply(home, &why, WITHOUT_REPLY))?;
+    if is_wanted && !matches!(reply, ControlReply::Changed { .. }) {
+        note(format_args!(
+            "WARNING: the running cosigner does not keep comparing; it may be of an earlier release"
+        ));
+    }
+    Ok(())
 }
 
 /// Activating a key does not remove a ceiling that was set before its handover.

@@ -8,9 +8,10 @@ use serde_json::json;
 
 use super::check::{REPLACE_CERTIFICATE, service_expiry};
 use super::failure::{Exit, Failure};
+use super::rpc::UrlParser;
 use super::running::{Running, RunningArgs};
 use super::state::now;
-use crate::config::{HostPort, NetworkWarning, Overrides, network_warnings};
+use crate::config::{ChainCheck, NetworkWarning, Overrides, network_warnings};
 use crate::doctor::{
     Finding, Level, compare_with_chain, lock_holder, look_at_disk, look_at_machine, look_at_status,
     reach_members,
@@ -20,8 +21,10 @@ use crate::home::{
 };
 use crate::ops::{Status, VERSION};
 use crate::rollback::{BootRecordPlaces, check_disk_of};
+use crate::rpc::{RpcUrl, RpcUrls};
 
 const HOME: &str = "home";
+const CHAIN: &str = "chain";
 const KEY: &str = "key";
 const NETWORK: &str = "network";
 const PORTS: &str = "ports";
@@ -46,8 +49,8 @@ Exit codes: 0 no problems, perhaps warnings; 1 problems; 2 bad usage or configur
 safety.")]
 pub(super) struct Args {
     /// RPC of a CometBFT node, whose chain the watermark is compared with; may be repeated [default: those in cosigner.toml]
-    #[arg(long, value_name = "URL", value_parser = HostPort::of_rpc)]
-    rpc: Vec<HostPort>,
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    rpc: Vec<RpcUrl>,
     /// Print the findings as JSON
     #[arg(long)]
     json: bool,
@@ -96,8 +99,17 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         for NetworkWarning { text, remedy } in settings.chains.iter().flat_map(network_warnings) {
             report.findings.push(Finding::warning(NETWORK, text, remedy));
         }
+        let unprotected = settings
+            .chains
+            .iter()
+            .filter(|it| it.rpc.is_none() && it.chain_check != ChainCheck::Off);
+        report.findings.extend(unprotected.map(|chain| {
+            let text = format!("chain {} has no `rpc`, so this cosigner does not look for another signer of its key", chain.id);
+            Finding::warning(CHAIN, text, "set `rpc` in its [[chain]] on every cosigner: docs/chain-check.md")
+        }));
         let (chains, watermarks) = (&settings.chains, home.watermarks());
-        let of_chains = chains.iter().filter_map(|chain| chain.rpc.as_ref());
+        let of_chains =
+            chains.iter().filter_map(|chain| chain.rpc.as_ref()).flat_map(RpcUrls::iter);
         let rpcs = args.rpc.iter().chain(of_chains.filter(|_| args.rpc.is_empty()));
         let compared = rpcs.map(|rpc| compare_with_chain(rpc, chains, &watermarks, now()));
         report.findings.extend(compared.flatten());

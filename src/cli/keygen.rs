@@ -5,6 +5,7 @@ use std::fmt::Write as _;
 use super::address::{chain_id, describe};
 use super::member::number_of;
 use super::reshare::{SIGNS_ON, follow, key, show};
+use super::rpc::NewChainRpc;
 use super::{Failure, network};
 use crate::config::default_prefix;
 use crate::home::Home;
@@ -35,6 +36,8 @@ pub(super) struct Args {
     /// The kind of key: ed25519 or bls12_381
     #[arg(long, value_name = "ALGORITHM", default_value = "ed25519")]
     algorithm: Algorithm,
+    #[command(flatten)]
+    rpc: NewChainRpc,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
@@ -50,7 +53,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     network::warn_of_algorithm(&chain, args.algorithm);
 
     let is_bls = args.algorithm == Algorithm::Bls12381;
-    let made = follow(home, &ControlRequest::NewKey { chain, threshold, is_bls }, SIGNS_ON)?;
+    let request = ControlRequest::NewKey { chain, threshold, is_bls, rpc: args.rpc.urls()? };
+    let made = follow(home, &request, SIGNS_ON)?;
     let mut text = String::new();
     for made in made {
         let key = key(&made)?;

@@ -10,7 +10,8 @@ use super::Failure;
 use crate::config::{OpsListen, Overrides};
 use crate::home::Home;
 use crate::node::{ControlReply, ControlRequest, ask_node};
-use crate::ops::{self, Status};
+use crate::ops::Status;
+use crate::rpc::get_local;
 
 /// Why a request to the running node's socket has no answer. `hint` says what to do if the node runs.
 pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {
@@ -96,7 +97,7 @@ impl Running {
     }
 
     pub(super) fn get(&self, path: &str) -> Result<String, Failure> {
-        ops::get(self.address, path).map_err(|why| self.no_answer(&why))
+        get_local(self.address, path).map_err(|why| self.no_answer(&why))
     }
 
     pub(super) fn text(&self) -> Result<String, Failure> {

@@ -187,6 +187,9 @@ fn as_text(stored: &Stored) -> String {
         KeyState::LeftOut | KeyState::HandedOver => {
             lines.extend([described(record.mark()), HANDED_OVER.to_owned()]);
         }
+        suspended @ KeyState::Suspended(_) => {
+            lines.extend([described(record.mark()), format!("{suspended}: {SUSPENDED}")]);
+        }
         active => lines.extend([described(record.mark()), active.to_string()]),
     }
     if let Some(ceiling) = record.set_ceiling() {
@@ -283,6 +286,9 @@ const MAY_BE_ELSEWHERE: &str = "WARNING: if another signer has this chain now, b
 
 pub(super) const AWAITS_BEGIN: &str =
     "nothing is signed before `cosigner begin` says what the old signer has signed";
+
+const SUSPENDED: &str =
+    "the chain has a vote there that the cosigners have no record of; see `cosigner resume --help`";
 
 const HANDED_OVER: &str = "handed over to another signer: nothing is signed before `cosigner state raise` or `cosigner state import` \
      says what was signed since";

@@ -65,7 +65,8 @@ fn list(settings: &Settings, file: &toml::Table) -> Vec<EffectiveSetting> {
         list.put("raw_bytes", quoted(chain.dialect.raw_bytes));
         list.put("vote_encoding", quoted(chain.vote_encoding));
         list.put("bech32_prefix", quoted(chain.bech32_prefix.as_str()));
-        list.put("rpc", chain.rpc.as_ref().map(|rpc| quoted(format!("http://{rpc}"))));
+        list.put("rpc", chain.rpc.as_ref().map(|urls| urls.to_toml(ToString::to_string)));
+        list.put("chain_check", quoted(chain.chain_check));
         list.table(&format!("{name}.height_jump"), said.and_then(|said| said.get("height_jump")));
         list.put("most", chain.height_jump.most.to_string());
         list.put("per_second", chain.height_jump.per_second.to_string());
@@ -162,6 +163,7 @@ mod tests {
                 "chain.\"c\".raw_bytes = \"off\" false",
                 "chain.\"c\".vote_encoding = \"standard\" false",
                 "chain.\"c\".bech32_prefix = \"cosmos\" false",
+                "chain.\"c\".chain_check = \"on\" false",
                 "chain.\"c\".height_jump.most = 10000 false",
                 "chain.\"c\".height_jump.per_second = 20 false",
                 "chain.\"d\".key = { backend = \"threshold\" } true",
@@ -171,6 +173,7 @@ mod tests {
                 "chain.\"d\".raw_bytes = \"celestia\" true",
                 "chain.\"d\".vote_encoding = \"standard\" false",
                 "chain.\"d\".bech32_prefix = \"osmo\" true",
+                "chain.\"d\".chain_check = \"on\" false",
                 "chain.\"d\".height_jump.most = 10000 false",
                 "chain.\"d\".height_jump.per_second = 5 true",
                 "validator = [] false",

@@ -8,6 +8,7 @@ use super::Bech32Prefix;
 use super::key_source::{KeySource, ShowPin, render};
 use super::networks::{RequiredSetting, default_prefix, required_settings};
 use super::text::{joined, quoted};
+use crate::rpc::RpcUrls;
 use crate::types::{ChainId, MemberId, PublicKey};
 use crate::validator::Address as ValidatorAddress;
 
@@ -64,7 +65,10 @@ const CHAIN_DEFAULTS: &str = "\
 # raw_bytes = \"off\"                      # \"sign_bytes\" or \"celestia\" if the chain signs other things with this key
 # vote_encoding = \"standard\"             # \"no_timestamp\" for Berachain's fork of CometBFT
 # height_jump = { most = 10000, per_second = 20 }   # how far a height may be ahead: saved up at most, earned in each second
+# chain_check = \"on\"                     # with rpc: stop if another signer uses the key; \"off\", \"warn\" or \"required\"
 ";
+
+const NO_RPC: &str = "# Set rpc to the URL of a node of the chain, so that another signer is noticed: docs/chain-check.md\n";
 
 /// What a fresh home's `cosigner.toml` says.
 #[derive(Clone, Debug)]
@@ -86,6 +90,7 @@ pub struct NewChain {
     pub key: KeySource,
     pub public_key: Option<PublicKey>,
     pub validators: Vec<ValidatorAddress>,
+    pub rpc: Option<RpcUrls>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,6 +122,20 @@ pub fn with_required_settings(tables: &str, chain: &ChainId) -> String {
 
     let head = chain_head(chain);
     tables.replacen(&head, &format!("{head}{lines}"), 1)
+}
+
+/// The tables of a chain with this `rpc` in place of their own.
+pub fn with_rpc(tables: &str, chain: &ChainId, urls: &RpcUrls) -> String {
+    let is_replaced = |line: &&str| line.starts_with("rpc = ") || *line == NO_RPC;
+    let kept: String = tables.split_inclusive('\n').filter(|line| !is_replaced(line)).collect();
+
+    let head = chain_head(chain);
+    kept.replacen(&head, &format!("{head}{}", rpc_line(urls)), 1)
+}
+
+/// The line of `cosigner.toml` that sets `rpc`, with all credentials.
+pub fn rpc_line(urls: &RpcUrls) -> String {
+    format!("rpc = {}\n", urls.to_toml(|url| url.expose().to_owned()))
 }
 
 /// The first lines of a `[[chain]]` as this program writes it.
@@ -151,6 +170,12 @@ impl NewHome {
 }
 
 impl NewChain {
+    /// A chain with a split key and the default settings.
+    pub fn split(chain: &ChainId) -> Self {
+        let (chain, key) = (chain.clone(), KeySource::Threshold);
+        Self { chain, prefix: None, key, public_key: None, validators: Vec::new(), rpc: None }
+    }
+
     pub fn bech32_prefix(&self) -> Bech32Prefix {
         self.prefix.clone().unwrap_or_else(|| default_prefix(&self.chain))
     }
@@ -183,6 +208,7 @@ impl NewChain {
         rest += &format!(
             "{comment}bech32_prefix = {prefix}               # what its addresses begin with, before valcons\n"
         );
+        rest += &self.rpc.as_ref().map_or(NO_RPC.to_owned(), rpc_line);
         for validator in &self.validators {
             rest += &validator_table(&self.chain, validator);
         }
@@ -219,6 +245,7 @@ mod tests {
                 key,
                 public_key: None,
                 validators: vec!["tcp://10.0.0.1:26659".parse().unwrap()],
+                rpc: None,
             }),
         }
     }
@@ -246,6 +273,20 @@ mod tests {
         assert_eq!(settings.validators[0].address, chain(&mut home).validators[0]);
         chain(&mut home).validators.clear();
         assert!(read(&home).validators.is_empty());
+    }
+
+    #[test]
+    fn an_rpc_is_written_with_its_credentials_and_can_be_replaced() {
+        let urls =
+            |all: &[&str]| RpcUrls::new(all.iter().map(|it| it.parse().unwrap()).collect()).ok();
+        let mut home = home(KeySource::Threshold);
+        chain(&mut home).rpc = urls(&["https://user:pass@a.example/key", "http://b:1"]);
+        assert_eq!(read(&home).chains[0].rpc, chain(&mut home).rpc);
+
+        let other = urls(&["http://c:1"]);
+        let text = with_rpc(&home.render(), &chain(&mut home).chain, other.as_ref().unwrap());
+        let settings = Settings::parse(&text, Path::new("f"), Path::new("/h")).unwrap();
+        assert_eq!(settings.chains[0].rpc, other);
     }
 
     #[test]

@@ -21,7 +21,7 @@ use crate::validator::Address as ValidatorAddress;
 use chain::{Place, RawChain, chains};
 use service::RawService;
 
-pub use chain::{Bech32Prefix, ChainSettings};
+pub use chain::{Bech32Prefix, ChainCheck, ChainSettings};
 pub use service::{ServiceKeySettings, ServiceSettings, TlsFiles};
 
 /// Where health and status are served when nothing is said.

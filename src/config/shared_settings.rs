@@ -5,12 +5,13 @@ use std::path::Path;
 
 use zeroize::Zeroizing;
 
-use super::new_home::chain_head;
+use super::new_home::{chain_head, rpc_line};
 use super::text::{joined, quoted};
 use super::{ConfigError, Settings, effective_settings};
 use crate::types::ChainId;
 
-const SHARED: [&str; 4] = ["give_up_after", "privval_version", "vote_encoding", "bech32_prefix"];
+const SHARED: [&str; 5] =
+    ["give_up_after", "privval_version", "vote_encoding", "bech32_prefix", "rpc"];
 
 /// Those that the file sets for a chain, as lines of it.
 pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<String, ConfigError> {
@@ -19,9 +20,13 @@ pub fn shared_settings(text: &str, file: &Path, chain: &ChainId) -> Result<Strin
     let of_chain = format!("chain.{}.", quoted(chain));
     let lines = all.iter().filter(|setting| setting.in_file).filter_map(|setting| {
         let name = setting.key.strip_prefix(&of_chain)?;
-        SHARED.contains(&name).then(|| format!("{name} = {}\n", setting.value))
+        let is_shared = SHARED.contains(&name) && name != "rpc";
+        is_shared.then(|| format!("{name} = {}\n", setting.value))
     });
-    Ok(lines.collect())
+
+    // The effective settings hide the credentials of a URL, which the new cosigner needs.
+    let rpc = settings.chains.iter().find(|it| it.id == *chain).and_then(|it| it.rpc.as_ref());
+    Ok(lines.chain(rpc.map(rpc_line)).collect())
 }
 
 /// The file with the inherited `lines` that it does not set itself. `None` if there is nothing to
@@ -55,7 +60,7 @@ mod tests {
     #[test]
     fn a_new_member_takes_over_how_a_chain_looks_and_nothing_that_decides_what_is_signed() {
         let (file, chain) = (Path::new("/h/cosigner.toml"), ChainId::new("c").unwrap());
-        let said = "give_up_after = \"3s\"\nprivval_version = \"v2\"\nbech32_prefix = \"osmo\"\n";
+        let said = "give_up_after = \"3s\"\nprivval_version = \"v2\"\nbech32_prefix = \"osmo\"\nrpc = [\"https://u:p@a.example/key\", \"http://b:1\"]\n";
         let others = format!("{NEW}height_jump = {{ most = 9 }}\n{said}");
         let told = shared_settings(&others, file, &chain).unwrap();
         assert_eq!(told, said);

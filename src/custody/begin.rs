@@ -240,7 +240,8 @@ impl ApprovedStates {
         agreed.filter(|last| replies.later_than(last).is_none()).map(|last| last.mark(chain))
     }
 
-    fn unused(&self, chain: &ChainId) -> Option<&LastSigned> {
+    /// The approved state with which this member has not begun yet.
+    pub fn unused(&self, chain: &ChainId) -> Option<&LastSigned> {
         self.0.get(chain).filter(|it| !it.is_used).map(|it| &it.last)
     }
 
@@ -270,6 +271,12 @@ impl ApprovedStates {
     /// Takes back the approvals of chains that have not begun here. Returns whether there was one.
     pub fn withdraw(&mut self, has_begun: impl Fn(&ChainId) -> bool) -> bool {
         self.0.extract_if(.., |chain, _| !has_begun(chain)).count() > 0
+    }
+
+    /// Takes back an unused approval, if the old signer has voted after it. Returns whether it has.
+    pub fn withdraw_below(&mut self, chain: &ChainId, vote: Hrs) -> bool {
+        let is_stale = self.unused(chain).is_some_and(|last| last.hrs < vote);
+        is_stale && self.0.remove(chain).is_some()
     }
 
     pub fn chains(&self) -> BTreeSet<ChainId> {

@@ -1,21 +1,19 @@
 //! The chain, as a node's RPC tells it: whether the next vote would be signed.
 
 use std::path::Path;
-use std::time::SystemTime;
-
-use serde_json::Value;
+use std::time::{Duration, SystemTime};
 
 use super::Finding;
 use super::machine::{clock_differs, clock_offset};
-use crate::config::{ChainSettings, HostPort};
-use crate::ops::get_from;
-use crate::types::{Height, UnixMillis, printable};
+use crate::config::ChainSettings;
+use crate::rpc::{RpcClient, RpcUrl, block_on};
+use crate::types::{Height, UnixMillis};
 use crate::watermark::{Record, list};
 
 const CHAIN: &str = "chain";
 
-/// Longest text of the node that is shown, in bytes.
-const MOST_TEXT: usize = 200;
+/// How long to wait for an RPC that limits its rate.
+const RPC_RETRY_TIMEOUT: Duration = Duration::from_secs(3);
 /// A node may be this far behind the height at which its validator votes.
 const BEHIND: u64 = 10;
 
@@ -24,11 +22,12 @@ struct Node {
     height: Height,
     catching_up: bool,
     offset: Option<String>,
+    stuck_for: Option<Duration>,
 }
 
 /// Compares the watermark of a home with the height of the chain, as the node at this address knows it.
 pub fn compare_with_chain(
-    rpc: &HostPort,
+    rpc: &RpcUrl,
     chains: &[ChainSettings],
     watermarks: &Path,
     now: UnixMillis,
@@ -36,7 +35,7 @@ pub fn compare_with_chain(
     let node = match ask(rpc) {
         Ok(node) => node,
         Err(why) => {
-            let text = format!("http://{rpc}/status does not tell the chain's height: {why}");
+            let text = format!("{rpc} does not tell the chain's height: {why}");
             let remedy =
                 "give the address of a CometBFT node's RPC, [rpc] laddr in its config.toml";
             return vec![Finding::problem(CHAIN, text, remedy)];
@@ -63,7 +62,19 @@ pub fn compare_with_chain(
             "run `cosigner config check`, which says what is wrong with it",
         ),
     };
-    [finding].into_iter().chain(clock).collect()
+    let stuck = node.stuck_for.map(|age| {
+        let text = format!(
+            "chain {}: the newest block of the node at {rpc} is {} minutes old",
+            chain.id,
+            age.as_secs() / 60
+        );
+        Finding::warning(
+            CHAIN,
+            text,
+            "unless the chain has halted, that node is stuck and hides later votes: name another",
+        )
+    });
+    [finding].into_iter().chain(stuck).chain(clock).collect()
 }
 
 /// Whether the rule lets the next height through, as far as height and time decide.
@@ -83,6 +94,15 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
         return Finding::ok(
             CHAIN,
             format!("chain {id} is at {height}, and its key waits for `cosigner begin`"),
+        );
+    }
+    if let Some(suspended) = record.suspended_at() {
+        return Finding::problem(
+            CHAIN,
+            format!(
+                "chain {id} is at {height}, and its key is suspended because of a vote at height {suspended}"
+            ),
+            "stop the other signer permanently, and run `cosigner resume`",
         );
     }
     if !record.state().is_active() {
@@ -127,26 +147,18 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
     Finding::ok(CHAIN, text)
 }
 
-fn ask(rpc: &HostPort) -> Result<Node, String> {
+fn ask(rpc: &RpcUrl) -> Result<Node, String> {
+    let client = RpcClient::new(&rpc.clone().into(), RPC_RETRY_TIMEOUT)?;
     let asked = SystemTime::now();
-    let (head, body) = get_from(rpc, "/status").map_err(|why| printable(&why, MOST_TEXT))?;
-    let answered = SystemTime::now();
-    let body: Value = serde_json::from_str(&body).map_err(|why| why.to_string())?;
-    let field = |path: &str| body.pointer(path).ok_or_else(|| format!("it has no {path}"));
-    let text = |path: &str| {
-        Ok::<_, String>(printable(field(path)?.as_str().unwrap_or_default(), MOST_TEXT))
-    };
-    let height = text("/result/sync_info/latest_block_height")?;
-    let height = height.parse().ok().and_then(|height| Height::new(height).ok());
-    let date = head.lines().find_map(|line| {
-        let (name, value) = line.split_once(':')?;
-        name.eq_ignore_ascii_case("date").then(|| httpdate::parse_http_date(value.trim()).ok())?
-    });
+    let status = block_on(client.status()).map_err(|error| error.to_string())?;
+    let (status, answered) = (status.map_err(|error| error.to_string())?, SystemTime::now());
+
     Ok(Node {
-        chain: text("/result/node_info/network")?,
-        height: height.ok_or("its height is not a number")?,
-        catching_up: field("/result/sync_info/catching_up")?.as_bool().unwrap_or_default(),
-        offset: date.and_then(|date| clock_offset(date, asked, answered)),
+        height: Height::new(status.latest).map_err(|error| error.to_string())?,
+        catching_up: status.is_catching_up,
+        offset: status.date.and_then(|date| clock_offset(date, asked, answered)),
+        stuck_for: status.stuck_for(answered),
+        chain: status.chain,
     })
 }
 
@@ -155,7 +167,6 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::TcpListener;
     use std::thread;
-    use std::time::Duration;
 
     use super::*;
     use crate::config::Settings;
@@ -175,9 +186,9 @@ mod tests {
     }
 
     /// Answers one question as a CometBFT node does, with another clock.
-    fn node(network: &str, at: i64, clock: SystemTime) -> HostPort {
+    fn node(network: &str, at: i64, clock: SystemTime) -> RpcUrl {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let address = listener.local_addr().unwrap().to_string();
+        let address = format!("http://{}", listener.local_addr().unwrap());
         let body = format!(
             r#"{{"jsonrpc":"2.0","id":-1,"result":{{"node_info":{{"network":"{network}"}},
             "sync_info":{{"latest_block_height":"{at}","catching_up":false}}}}}}"#
@@ -187,7 +198,7 @@ mod tests {
             let (mut stream, _) = listener.accept().unwrap();
             let mut question = [0; 256];
             let read = stream.read(&mut question).unwrap();
-            assert!(question[..read].starts_with(b"GET /status HTTP/1.0\r\nHost: 127.0.0.1:"));
+            assert!(question[..read].starts_with(b"GET /status HTTP/1.1\r\n"));
             write!(stream, "HTTP/1.0 200 OK\r\nDate: {date}\r\n\r\n{body}").unwrap();
         });
         address.parse().unwrap()
@@ -196,7 +207,13 @@ mod tests {
     #[test]
     fn the_watermark_is_compared_with_the_chain() {
         let of = |record: &Record, at: i64, catching_up: bool| {
-            let node = Node { chain: "c-1".into(), height: height(at), catching_up, offset: None };
+            let node = Node {
+                chain: "c-1".into(),
+                height: height(at),
+                catching_up,
+                offset: None,
+                stuck_for: None,
+            };
             compare(&node, &chains()[0], record, TODAY)
         };
         let record = Record::floor(height(50_000), TODAY);
@@ -225,7 +242,7 @@ mod tests {
         let watermarks = tempfile::tempdir().unwrap();
         let (chain, key) = (ChainId::new("c-1").unwrap(), KeyId::from_bytes([1; 32]));
         let now = SystemTime::now();
-        let look = |rpc: &HostPort| compare_with_chain(rpc, &chains(), watermarks.path(), TODAY);
+        let look = |rpc: &RpcUrl| compare_with_chain(rpc, &chains(), watermarks.path(), TODAY);
         assert!(look(&node("c-1", 9, now))[0].text.contains("no watermark can be read"));
         let record = Record::floor(height(8), TODAY);
         WatermarkFile::create(watermarks.path(), &chain, &key, &record).unwrap();
@@ -238,7 +255,7 @@ mod tests {
         let found = look(&node("c-2", 9, now));
         assert!(found[0].text.contains("is one of chain c-2, which this home does not have"));
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-        let found = look(&closed.to_string().parse().unwrap());
+        let found = look(&format!("http://{closed}").parse().unwrap());
         assert!(found[0].text.contains("Connection refused"), "{found:?}");
     }
 }

@@ -15,7 +15,8 @@ use tempfile::TempDir;
 use super::process::{LOOK, complete, ended, failed, last_lines, start, temporary, wait_for};
 use super::throwaway::free_address;
 use super::{CHAIN, write_throwaway_key};
-use crate::ops::{self, Status};
+use crate::ops::Status;
+use crate::rpc::get_local;
 
 const ELECTION: Duration = Duration::from_secs(30);
 /// How long a member may take to end before it is killed.
@@ -146,7 +147,7 @@ impl Cluster {
         let runs = |id: &u16| self.members.get(id).is_some_and(|it| it.process.is_some());
         self.members.values().filter(|member| member.process.is_some()).find_map(|member| {
             let status: Status =
-                serde_json::from_str(&ops::get(member.ops, "/status").ok()?).ok()?;
+                serde_json::from_str(&get_local(member.ops, "/status").ok()?).ok()?;
             status.leader_id.filter(runs)
         })
     }

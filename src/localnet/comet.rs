@@ -13,7 +13,7 @@ use tempfile::TempDir;
 use super::process::{complete, ended, failed, last_lines, start, temporary, wait_for};
 use super::throwaway::free_address;
 use super::{CHAIN, PATIENCE, Row};
-use crate::ops;
+use crate::rpc::get_local;
 
 /// `BlockIDFlag` of a validator that signed the block.
 const COMMITTED: i64 = 2;
@@ -82,7 +82,7 @@ impl Comet {
     }
 
     fn commit(&self, height: i64) -> Option<Row> {
-        let answer = ops::get(self.rpc, &format!("/commit?height={height}")).ok()?;
+        let answer = get_local(self.rpc, &format!("/commit?height={height}")).ok()?;
         let answer: Value = serde_json::from_str(&answer).ok()?;
         let commit = answer.pointer("/result/signed_header/commit")?;
         let round = commit.get("round")?.as_i64()?;

@@ -13,9 +13,10 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
-use tracing::{info, warn};
+use tracing::{error, info, warn};
 
 use super::control_socket::{Caller, ControlReply};
+use super::cutover_watch::{CutoverRpc, CutoverWatch, Search};
 use super::event::Event;
 use super::share_calls::{self, OtherMembers};
 use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, LateState, WayBack};
@@ -23,7 +24,7 @@ use crate::fs::sync;
 use crate::history::History;
 use crate::home::Home;
 use crate::signing::{ChainSnapshot, Input, Starting};
-use crate::types::{ChainId, KeyId, MemberId, Threshold};
+use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record, file_name, peek};
 
 /// How often the others are asked while a chain waits.
@@ -45,6 +46,8 @@ const LOOK_AT_THE_FILE: Duration = Duration::from_millis(10);
 pub enum BeginRequest {
     /// Which state have others approved, for a chain that waits here?
     Show,
+    /// Keep comparing the approved state with this RPC until the key is activated, or with none.
+    Watch(ChainId, Option<CutoverRpc>),
     /// The old signer has stopped for good after this.
     Approve(ChainId, LastSigned),
     Withdraw,
@@ -99,6 +102,9 @@ pub(super) enum BeginCall {
 pub(super) struct BeginKeeper {
     me: MemberId,
     keys: BTreeMap<ChainId, KeyId>,
+    public_keys: BTreeMap<ChainId, PublicKey>,
+    /// A search holds the lock of its chain's watch, but not of the map.
+    watches: Mutex<BTreeMap<ChainId, Arc<Mutex<CutoverWatch>>>>,
     /// The directory of their files.
     watermarks: PathBuf,
     events: UnboundedSender<Event>,
@@ -140,6 +146,11 @@ impl BeginKeeper {
         }
         let keeper = Arc::new(Self {
             me,
+            public_keys: chains
+                .clone()
+                .map(|it| (it.key.chain.clone(), it.key.public_key.clone()))
+                .collect(),
+            watches: Mutex::default(),
             keys: chains.map(|it| (it.key.chain.clone(), it.key.id)).collect(),
             watermarks: home.watermarks(),
             events: events.clone(),
@@ -190,13 +201,69 @@ impl BeginKeeper {
     async fn look(&self, chain: &ChainId, own: &ChainSnapshot) {
         let replies = self.ask_holders(chain, own).await;
         let told = self.keys.get(chain).map(|key| replies.records(chain, key)).unwrap_or_default();
+        let is_clear = self.is_chain_clear(chain, &replies, needed(own)).await;
         let approved = self.approved.lock().await;
-        let input = match approved.agreed(chain, &replies, needed(own)) {
+        let input = match approved.agreed(chain, &replies, needed(own)).filter(|_| is_clear) {
             Some(last) => Input::Begin(chain.clone(), last, told),
             None => Input::Follow(chain.clone(), told),
         };
         // Nobody takes it if this node is stopping.
         let _ = self.events.send(Event::Input(input));
+    }
+
+    /// Whether the chain has just shown no vote after the approved state. Such a vote withdraws the
+    /// approval.
+    async fn is_chain_clear(&self, chain: &ChainId, replies: &BeginReplies, needed: u16) -> bool {
+        let (last, is_agreed) = {
+            let approved = self.approved.lock().await;
+            let Some(last) = approved.unused(chain) else { return false };
+            (last.hrs, approved.agreed(chain, replies, needed).is_some())
+        };
+        // Once a threshold of others sign, later votes are theirs.
+        let watch = self.watches.lock().await.get(chain).cloned();
+        let Some(watch) = watch.filter(|_| !replies.has_begun(needed)) else { return true };
+        let mut watch = watch.lock().await;
+        if !is_agreed && !watch.is_due() {
+            return false;
+        }
+
+        let search = watch.search(last).await;
+        let was_failing =
+            std::mem::replace(&mut watch.is_failing, matches!(search, Search::Failed(_)));
+        match search {
+            Search::Clear => return true,
+            Search::NoNode(why) => {
+                if is_agreed {
+                    warn!(%chain, why, "the key is activated without a search of the chain: no node in `rpc` is running");
+                }
+                return true;
+            }
+            Search::Found(later) if self.approved.lock().await.withdraw_below(chain, later) => {
+                error!(
+                    %chain, %last, %later,
+                    "the approval is withdrawn: the old signer has voted after the approved state. Stop it \
+                     permanently, and run `cosigner begin` again"
+                )
+            }
+            Search::Failed(why) if !was_failing => warn!(
+                %chain, why,
+                "the key is not activated while the chain cannot be searched for a later vote; see \
+                 `cosigner begin --help`"
+            ),
+            Search::Found(_) | Search::Failed(_) => {}
+        }
+        false
+    }
+
+    async fn watch(&self, chain: ChainId, rpc: Option<CutoverRpc>) -> Result<ControlReply, String> {
+        let watch = rpc.zip(self.public_keys.get(&chain));
+        let watch = watch.map(|(rpc, key)| CutoverWatch::new(&rpc, &chain, key)).transpose()?;
+        let mut watches = self.watches.lock().await;
+        match watch {
+            Some(watch) => watches.insert(chain, Arc::new(Mutex::new(watch))),
+            None => watches.remove(&chain),
+        };
+        Ok(ControlReply::Changed { changed: true })
     }
 
     pub(super) async fn answer(&self, BeginCall::HasBegun(chain): BeginCall) -> Option<BeginReply> {
@@ -209,6 +276,7 @@ impl BeginKeeper {
     pub(super) async fn request(&self, request: BeginRequest, caller: &Caller<'_>) -> ControlReply {
         let reply = match request {
             BeginRequest::Show => Ok(self.show().await),
+            BeginRequest::Watch(chain, rpc) => self.watch(chain, rpc).await,
             BeginRequest::Approve(chain, last) => self.approve(chain, last, caller).await,
             BeginRequest::Withdraw => Ok(self.withdraw(caller).await),
         };

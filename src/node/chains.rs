@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::block_check::BlockCheck;
+use super::chain_check::WatchedChain;
 use super::clock::now;
 use super::error::NodeError;
 use super::event;
@@ -39,8 +39,7 @@ pub(super) struct KeyFacts {
     pub(super) writes: SharedDurations,
     /// The settings that all members should have alike.
     pub(super) settings: BTreeMap<String, String>,
-    /// `None` without `rpc`.
-    pub(super) block_check: Option<BlockCheck>,
+    pub(super) watched: Arc<WatchedChain>,
 }
 
 impl KeyFacts {
@@ -116,7 +115,8 @@ impl ChainParts {
         let writes = SharedDurations::default();
         let facts = KeyFacts {
             settings: settings.alike_on_all(),
-            block_check: settings.rpc.map(|rpc| BlockCheck::new(chain.clone(), &public_key, rpc)),
+            watched: WatchedChain::new(&settings, &public_key)
+                .map_err(|why| NodeError::System(std::io::Error::other(why)))?,
             public_key,
             first_threshold: key.threshold,
             backend,

@@ -38,7 +38,7 @@ use crate::protocol::Certificates;
 use crate::signing::Start;
 use crate::types::{Cluster, ClusterKey, MemberId, name_members};
 use crate::validator::Control;
-use crate::watermark::peek;
+use crate::watermark::{KeyState, peek};
 pub(super) use calls::ChangeCall;
 pub(super) use welcome::WELCOME;
 pub use welcome::{Welcome, ask_for_welcomes};
@@ -128,18 +128,17 @@ pub fn check_change(
     Ok(())
 }
 
-/// A new machine would take over that a key waits, and count its chain as taken out.
+/// A new machine would count the chain of a staged or suspended key as taken out.
 fn check_begun(home: &Home, list: &Cluster) -> Result<(), String> {
-    let waits = |key: &&ClusterKey| {
-        peek(&home.watermarks(), &key.chain, &key.public_key.id())
-            .is_ok_and(|it| it.record.awaits_begin())
-    };
-    match list.keys().values().find(waits) {
-        Some(ClusterKey { chain, .. }) => {
-            Err(format!("chain {chain} waits for `cosigner begin`: no machine joins before that"))
-        }
-        None => Ok(()),
-    }
+    list.keys().values().try_for_each(|ClusterKey { chain, public_key, .. }| {
+        let stored = peek(&home.watermarks(), chain, &public_key.id());
+        let command = match stored.map(|stored| stored.record.state()) {
+            Ok(KeyState::Staged) => "begin",
+            Ok(KeyState::Suspended(_)) => "resume",
+            _ => return Ok(()),
+        };
+        Err(format!("chain {chain} waits for `cosigner {command}`: no machine joins before that"))
+    })
 }
 
 fn joining(change: &Change) -> Option<MemberChange> {

@@ -25,6 +25,7 @@ use zeroize::Zeroizing;
 use self::line::{ANSWERING, MOST_BYTES, Near, to_line};
 use super::begin_keeper::BeginKeeper;
 use super::certificate_keeper::CertificateKeeper;
+use super::chain_check::ChainChecker;
 use super::change_keeper::ChangeKeeper;
 use super::drain::{give_up_leadership, obstacle};
 use super::member_keeper::MemberKeeper;
@@ -72,12 +73,25 @@ pub(super) struct Keepers {
     pub(super) members: Option<MemberKeeper>,
     pub(super) changes: Option<Arc<ChangeKeeper>>,
     pub(super) begins: Arc<BeginKeeper>,
+    pub(super) checker: Arc<ChainChecker>,
     pub(super) reloader: Reloader,
 }
 
 impl Keepers {
-    pub(super) const fn alone(begins: Arc<BeginKeeper>, reloader: Reloader) -> Self {
-        Self { certificates: None, shares: None, members: None, changes: None, begins, reloader }
+    pub(super) const fn alone(
+        begins: Arc<BeginKeeper>,
+        checker: Arc<ChainChecker>,
+        reloader: Reloader,
+    ) -> Self {
+        Self {
+            certificates: None,
+            shares: None,
+            members: None,
+            changes: None,
+            begins,
+            checker,
+            reloader,
+        }
     }
 }
 
@@ -215,6 +229,7 @@ impl ControlHandler {
             Ok(ControlRequest::Begin(request)) => {
                 self.keepers.begins.request(request, &Caller { number, stream }).await
             }
+            Ok(ControlRequest::Resume(request)) => self.keepers.checker.request(request).await,
             Ok(ControlRequest::Reloaded) => self.keepers.reloader.outcome(),
             Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
                 Some(keeper) => keeper.change(&change).await,

@@ -137,8 +137,11 @@ pub(super) async fn try_to_give_up_leadership(raft: &watch::Receiver<Option<Raft
 
 #[cfg(test)]
 mod tests {
+    use std::path::Path;
+
     use super::*;
-    use crate::config::Bech32Prefix;
+    use crate::config::{Bech32Prefix, Settings};
+    use crate::node::chain_check::WatchedChain;
     use crate::ops::SharedDurations;
     use crate::privval::{Dialect, VoteEncoding};
     use crate::signing::{ChainSnapshot, PeerSnapshot};
@@ -146,9 +149,13 @@ mod tests {
     use crate::watermark::{Elsewhere, Record};
 
     fn chains(is_whole: bool) -> BTreeMap<ChainId, KeyFacts> {
+        let text = "[[chain]]\nid = \"c\"\nkey = { backend = \"file\", path = \"k\" }\n";
+        let settings = Settings::parse(text, Path::new("f"), Path::new("/h")).unwrap();
+        let base_point = curve25519_dalek::constants::ED25519_BASEPOINT_COMPRESSED.to_bytes();
         let facts = KeyFacts {
             settings: BTreeMap::new(),
-            block_check: None,
+            watched: WatchedChain::new(&settings.chains[0], &PublicKey::ed25519(base_point))
+                .unwrap(),
             public_key: PublicKey::ed25519([7; 32]),
             first_threshold: Threshold::new(2, 3).unwrap(),
             backend: "threshold",

@@ -226,6 +226,10 @@ impl EngineThread {
                 let versions = self.versions.clone();
                 let _ = reply.send(EngineStatus { snapshot, versions, request_stats });
             }
+            Event::Testify(chain, claim, reply) => {
+                // The inquiry may have ended.
+                let _ = reply.send(self.engine.testify(&chain, &claim));
+            }
             Event::HomeChanges(counted) => self.keep(Task::Count(counted)),
             Event::Stop(_) => {}
         }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use cosigner_core::provenance::{Claim, Statement};
 use tokio::sync::oneshot;
 
 use crate::ops::RequestStats;
@@ -20,6 +21,8 @@ pub(super) enum Event {
     Input(Input),
     /// An input that another thread has prepared, with the permit of its message.
     Prepared(Box<Input>, Option<Permit>),
+    /// What this cosigner says about a vote that was seen on a chain.
+    Testify(ChainId, Box<Claim>, oneshot::Sender<Option<Statement>>),
     EngineStatus(oneshot::Sender<EngineStatus>),
     /// Shares or the member list change next: an older copy of this disk has to be known as one.
     HomeChanges(oneshot::Sender<()>),

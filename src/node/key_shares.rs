@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use crate::config::{
-    KeySource, NewChain, Overrides, Settings, render_cluster, shared_settings,
-    with_shared_settings, with_tables,
+    NewChain, Overrides, Settings, render_cluster, shared_settings, with_shared_settings,
+    with_tables,
 };
 use crate::custody::Generation;
 use crate::fs::{read_text, replace, sync};
@@ -353,13 +353,7 @@ impl KeyShares<'_> {
         if settings.chains.iter().any(|known| known.id == *chain) {
             return Ok(());
         }
-        let chain = NewChain {
-            chain: chain.clone(),
-            prefix: None,
-            key: KeySource::Threshold,
-            public_key: None,
-            validators: Vec::new(),
-        };
+        let chain = NewChain::split(chain);
         let path = self.home.cosigner_toml();
         let all = with_tables(&read_text(&path).map_err(text)?, tables.unwrap_or(&chain.render()));
         Settings::parse(&all, &path, self.home.root()).map_err(text)?;

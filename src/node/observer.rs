@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use tokio::sync::watch;
-use tokio::task::{JoinHandle, spawn_blocking};
+use tokio::task::spawn_blocking;
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::explainer::Explainer;
@@ -15,7 +15,7 @@ use super::status_source::{Observed, StatusSource};
 use crate::history::Present;
 use crate::peer::RaftCallError;
 use crate::protocol::Misbehaviour;
-use crate::types::{ChainId, MemberId, Refusal};
+use crate::types::{MemberId, Refusal};
 
 const EVERY: Duration = Duration::from_secs(1);
 /// How long a member counts as misbehaving after it has.
@@ -27,13 +27,12 @@ pub(super) struct Observer {
     /// The last answer of each member, and when it was asked for.
     answers: BTreeMap<MemberId, (Instant, Present)>,
     faults: BTreeMap<(MemberId, Misbehaviour), u64>,
-    comparing: BTreeMap<ChainId, JoinHandle<()>>,
 }
 
 impl Observer {
     pub(super) fn new(source: StatusSource, observed: watch::Sender<Observed>) -> Self {
-        let (answers, faults, comparing) = Default::default();
-        Self { source, observed, answers, faults, comparing }
+        let (answers, faults) = Default::default();
+        Self { source, observed, answers, faults }
     }
 
     /// Until the signing engine has ended.
@@ -47,14 +46,7 @@ impl Observer {
             self.note_faults(&engine.snapshot.faults);
             let view = self.source.view_of(Some(&engine));
             self.observed.send_modify(|observed| observed.timeline.note(&view));
-            self.comparing.retain(|_, comparing| !comparing.is_finished());
-            for (chain, facts) in self.source.chains.iter() {
-                let check =
-                    facts.block_check.as_ref().filter(|_| !self.comparing.contains_key(chain));
-                let begun =
-                    check.and_then(|it| it.begin(&view, self.source.explainer.memory.history()));
-                self.comparing.extend(begun.map(|begun| (chain.clone(), begun)));
-            }
+            self.source.chains.values().for_each(|facts| facts.watched.take_turn(&view));
         }
     }
 

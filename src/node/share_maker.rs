@@ -18,6 +18,7 @@ use super::event::{EngineStatus, Event};
 use super::key_shares::{KeyShares, PresentShares, RunningHome};
 use super::share_calls::{self, OtherMembers, STOPPING};
 use super::unserved_key::unserved_key;
+use crate::config::rpc_line;
 use crate::custody::{
     Adoption, Brought, Bytes, CustodyError, Generation, Local, Member, Past, Vault, Wish,
 };
@@ -75,9 +76,15 @@ pub(super) async fn carry_out(
         drop(replies.send(ControlReply::Shares(made)));
     };
     match request {
-        ControlRequest::NewKey { chain, threshold, is_bls } => {
+        ControlRequest::NewKey { chain, threshold, is_bls, rpc } => {
             let algorithm = if is_bls { Algorithm::Bls12381 } else { Algorithm::Ed25519 };
-            made(&maker.new_key(&chain, (threshold, algorithm), &say).await.map_err(text)?)
+            let key = maker.new_key(&chain, (threshold, algorithm), &say).await.map_err(text)?;
+            if let Some(urls) = &rpc {
+                maker
+                    .offer_settings(&chain, key.verifying_shares.keys(), &rpc_line(urls), &say)
+                    .await;
+            }
+            made(&key)
         }
         ControlRequest::AdoptShard(shard) => match maker.adopt(shard, &say).await.map_err(text)? {
             Adoption::Done(key) => made(&key),

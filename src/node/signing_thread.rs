@@ -167,6 +167,12 @@ impl Sign for Signer {
     }
 
     async fn sign(&self, chain: ChainId, request: SignRequest) -> Verdict {
+        if let Some(facts) = self.chains.get(&chain)
+            && let Err(verdict) =
+                facts.watched.admit(request.fields.hrs().height, &self.events).await
+        {
+            return verdict;
+        }
         let (reply, verdict) = oneshot::channel();
         // If nobody takes the event, nobody replies either.
         let _ = self.events.send(Event::Sign(chain, request, reply));

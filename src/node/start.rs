@@ -17,6 +17,7 @@ use tracing::{error, info, warn};
 use super::background::{readmit_voters, serve_raft_commands, tell_leader};
 use super::begin_keeper::BeginKeeper;
 use super::certificate_keeper::CertificateKeeper;
+use super::chain_check::ChainChecker;
 use super::chains::{ChainParts, KeyFacts};
 use super::change_keeper::{ChangeKeeper, Parts};
 use super::clock::wall;
@@ -423,9 +424,11 @@ impl Place {
         control: &Control,
     ) -> Result<Keepers, NodeError> {
         let (me, chains) = (self.options.me, parts.starting.iter().map(|(chain, _)| chain));
+        let watched = parts.facts.values().map(|facts| Arc::clone(&facts.watched));
         let Some(member) = &mut self.member else {
             let begins = BeginKeeper::start(me, home, chains, events, &parts.history, None);
-            return Ok(Keepers::alone(begins, Reloader::new(origin, None)));
+            let checker = ChainChecker::start(me, watched, events, &parts.history, None);
+            return Ok(Keepers::alone(begins, checker, Reloader::new(origin, None)));
         };
         let setup = &member.network.setup;
         let certificates = CertificateKeeper {
@@ -455,6 +458,8 @@ impl Place {
         let others = OtherMembers { channels: member.channels.clone(), events: events.clone() };
         let begins =
             BeginKeeper::start(me, home, chains, events, &parts.history, Some(others.clone()));
+        let checker =
+            ChainChecker::start(me, watched, events, &parts.history, Some(others.clone()));
         let members = Members { me, list: member.cluster.clone(), others: others.clone() };
         let reloader = Reloader::new(origin, Some(members));
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
@@ -470,11 +475,19 @@ impl Place {
             control: control.clone(),
         };
         let changes = ChangeKeeper::start(parts, &self.options.start);
-        let answerer = Answerer { maker, reloader, changes, begins };
+        let answerer = Answerer { maker, reloader, changes, begins, checker };
         member.share_calls.begin(answerer.clone());
-        let Answerer { maker, reloader, changes, begins } = answerer;
+        let Answerer { maker, reloader, changes, begins, checker } = answerer;
         let (certificates, members, changes) = (Some(certificates), Some(members), Some(changes));
-        Ok(Keepers { certificates, shares: Some(maker), members, changes, begins, reloader })
+        Ok(Keepers {
+            certificates,
+            shares: Some(maker),
+            members,
+            changes,
+            begins,
+            checker,
+            reloader,
+        })
     }
 
     fn explainer(&self, memory: Memory) -> Explainer {

@@ -10,7 +10,6 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
-use super::block_check::BlockCheck;
 use super::chains::KeyFacts;
 use super::clock::wall;
 use super::drain::with_findings;
@@ -61,9 +60,8 @@ impl Source for StatusSource {
     async fn sample(&self) -> Option<Sample> {
         let engine = self.engine_status().await?;
         let writes = |(chain, facts): (&ChainId, &KeyFacts)| (chain.clone(), facts.writes.now());
-        let compared = |(chain, facts): (&ChainId, &KeyFacts)| {
-            Some((chain.clone(), facts.block_check.as_ref()?.counts()))
-        };
+        let compared =
+            |(chain, facts): (&ChainId, &KeyFacts)| Some((chain.clone(), facts.watched.counts()?));
         Some(Sample {
             status: self.view_of(Some(&engine)).into_status()?,
             compared: self.chains.iter().filter_map(compared).collect(),
@@ -257,7 +255,8 @@ impl StatusSource {
             self.explainer.memory.history().change_blocks(chain, |blocks| blocks.compared());
         // What was compared before `rpc` was taken out of all settings says nothing of today.
         let has_rpc = |it: &ChainStatus| it.id == chain.as_str() && it.rpc.is_some();
-        let is_compared = facts.block_check.is_some()
+        let rpc = facts.watched.rpc_status();
+        let is_compared = rpc.is_some()
             || self
                 .observed
                 .borrow()
@@ -270,7 +269,9 @@ impl StatusSource {
             able: Vec::new(),
             state_failed: stopped,
             settings: facts.settings.clone(),
-            rpc: facts.block_check.as_ref().map(BlockCheck::status),
+            rpc,
+            chain_check: facts.watched.status(),
+            suspended_height: record.as_ref().and_then(|it| it.suspended_at()).map(Height::get),
             compared_height: blocks.flatten().filter(|_| is_compared).map(|heights| heights.to),
             id: chain.to_string(),
             backend: facts.backend.to_owned(),

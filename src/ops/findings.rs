@@ -3,6 +3,7 @@
 //!
 //! Each member [assesses](super::assess) its own facts, and tells the others the result. [`judge`] puts together what all of them say.
 
+mod chain_check;
 mod chains;
 mod members;
 mod reasons;
@@ -51,6 +52,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
     let mut findings = reasons::findings(view, own);
     findings.extend(members::findings(view, own));
     for chain in &own.chains {
+        findings.extend(chain_check::findings(view, &chain.id));
         findings.extend(chains::findings(view, own, chain));
     }
     // Members that join or leave have no share for a while, and need nothing but the change itself.

@@ -145,6 +145,31 @@ pub struct RpcStatus {
     /// Why it did not tell, when this member asked last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub silent: Option<String>,
+    /// How many blocks were still to be compared then.
+    #[serde(default)]
+    pub backlog: u64,
+}
+
+/// What the chain check of one cosigner has found.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ChainCheckStatus {
+    /// The look before the first signature has succeeded.
+    pub is_checked: bool,
+    /// Requests for votes wait for that look.
+    pub is_waiting: bool,
+    /// Why it has not succeeded.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unchecked: Option<String>,
+    /// The height at which nothing is signed, because the key had already voted there.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub held_height: Option<i64>,
+    /// The height of the last foreign vote, for ten minutes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub foreign_height: Option<i64>,
+    /// The height of a double sign for which a block has evidence.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub evidence_height: Option<i64>,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -180,8 +205,13 @@ pub struct ChainStatus {
     /// The last height whose block a member has compared with what was signed.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub compared_height: Option<i64>,
+    #[serde(default)]
+    pub chain_check: ChainCheckStatus,
+    /// The height of the vote because of which the key is suspended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub suspended_height: Option<i64>,
     pub watermark: Option<WatermarkStatus>,
-    /// `staged`, `active` or `handed_over`. Earlier releases do not report it.
+    /// `staged`, `active`, `handed_over` or `suspended`. Earlier releases do not report it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub key_state: Option<String>,
     /// Height above which nothing is signed; 1 if the key is not active.

@@ -51,6 +51,15 @@ impl View {
         let turns = self.of_chain(chain).filter_map(|(id, it)| Some((it.rpc.as_ref()?.turn, id)));
         turns.min().map(|(_, id)| id)
     }
+
+    /// The member that checks the blocks for foreign votes. That is the caller, unless it has the check
+    /// switched off or runs an earlier release.
+    pub fn chain_checker(&self, chain: &str) -> Option<u16> {
+        let checks =
+            |it: &ChainStatus| it.settings.get("chain_check").is_some_and(|mode| mode != "\"off\"");
+        let able = self.of_chain(chain).filter(|(_, it)| checks(it));
+        able.filter_map(|(id, it)| Some((it.rpc.as_ref()?.turn, id))).min().map(|(_, id)| id)
+    }
 }
 
 #[cfg(test)]

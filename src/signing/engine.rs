@@ -43,6 +43,7 @@ use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{
     Admission, Caller, Evidence, POOL_TARGET, Participant, RawWork, Work,
 };
+use cosigner_core::provenance::{Claim, Statement};
 use cosigner_core::state_current::Start;
 use faults::Faults;
 use isolation::Isolation;
@@ -221,6 +222,12 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Raise(chain, last) => cx.raise(chain, last),
             Input::Follow(chain, told) => {
                 cx.change_record(chain, |own, chain| own.follow(chain, &told, wall));
+            }
+            Input::Suspend(chain, foreign) => {
+                cx.change_record(chain, |own, chain| own.suspend(chain, &foreign, wall));
+            }
+            Input::Resume(chain, above) => {
+                cx.change_record(chain, |own, chain| own.resume(chain, above, wall));
             }
             Input::Unserved(key, record) => self.recovery.hold_unserved(key, record),
             Input::Misfit { chain, why } => cx.misfits.set(chain, why, now),
@@ -790,6 +797,11 @@ impl<R: TryCryptoRng> Engine<R> {
     }
 
     // ---- status ---------------------------------------------------------------------------------
+
+    /// What this cosigner says about a vote that was seen on a chain.
+    pub fn testify(&self, chain: &ChainId, claim: &Claim) -> Option<Statement> {
+        self.cx.participant.testify(chain, claim)
+    }
 
     /// The state that `/status` shows.
     pub fn snapshot(&self) -> Snapshot {

@@ -26,6 +26,7 @@ mod signatures;
 #[path = "../../tests/support/starts.rs"]
 pub(crate) mod starts;
 mod suspects;
+mod testimony;
 mod vote_encoding;
 mod whole;
 

@@ -14,6 +14,16 @@ mod backends {
     pub mod signer_service_backends;
 }
 
+/// Another signer of the key, or a stale state, as the chain shows them.
+mod chain_check {
+    pub mod cutover;
+    pub mod first_look;
+    pub mod real_nodes;
+    pub mod rig;
+    pub mod settings;
+    pub mod watching;
+}
+
 /// Commands, flags and files.
 mod cli {
     pub mod algorithms;

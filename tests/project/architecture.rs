@@ -20,7 +20,7 @@ struct Module {
 }
 
 /// `core/src/`.
-const CORE: [Module; 15] = [
+const CORE: [Module; 16] = [
     Module {
         name: "types",
         holds: "chain id, height, round, step and their order, members, threshold (2t ≤ n cannot be made), incarnation",
@@ -87,6 +87,11 @@ const CORE: [Module; 15] = [
         uses: &["types", "watermark", "key"],
     },
     Module {
+        name: "provenance",
+        holds: "whether a vote on the chain came from these cosigners; pure",
+        uses: &["types", "privval", "watermark"],
+    },
+    Module {
         name: "participant",
         holds: "a member's side of a signature: nonces, the rule, shares that wait for their write",
         uses: &[
@@ -100,6 +105,7 @@ const CORE: [Module; 15] = [
             "verified",
             "approvals",
             "state_current",
+            "provenance",
         ],
     },
     Module {
@@ -110,7 +116,7 @@ const CORE: [Module; 15] = [
 ];
 
 /// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
-const PROGRAM: [Module; 23] = [
+const PROGRAM: [Module; 24] = [
     Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
     Module {
         name: "privval",
@@ -174,14 +180,19 @@ const PROGRAM: [Module; 23] = [
         uses: &["signing"],
     },
     Module {
+        name: "rpc",
+        holds: "reads a chain through the RPC of its nodes: commits, the open height, evidence",
+        uses: &["backoff", "history"],
+    },
+    Module {
         name: "ops",
-        holds: "findings, and what shows them: the live page, health, status, metrics, log lines; the comparison with blocks",
+        holds: "findings, and what shows them: the live page, health, status, metrics, log lines",
         uses: &["signing", "history"],
     },
     Module {
         name: "localnet",
         holds: "a cluster and a small validator on this machine, to try them out",
-        uses: &["ops"],
+        uses: &["rpc", "ops"],
     },
     Module {
         name: "conformance",
@@ -191,7 +202,7 @@ const PROGRAM: [Module; 23] = [
     Module {
         name: "config",
         holds: "cosigner.toml and cluster.toml: text, and the checked settings in it",
-        uses: &["backend", "validator", "service"],
+        uses: &["backend", "validator", "service", "rpc"],
     },
     Module {
         name: "home",
@@ -218,6 +229,7 @@ const PROGRAM: [Module; 23] = [
             "history",
             "validator",
             "service",
+            "rpc",
             "ops",
             "config",
             "home",
@@ -227,7 +239,7 @@ const PROGRAM: [Module; 23] = [
     Module {
         name: "doctor",
         holds: "what is unfit about a machine, a disk, a cluster or a chain's watermark; changes nothing",
-        uses: &["protocol", "peer", "ops", "config"],
+        uses: &["protocol", "peer", "rpc", "ops", "config"],
     },
     Module {
         name: "cli",
@@ -241,6 +253,7 @@ const PROGRAM: [Module; 23] = [
             "backend",
             "validator",
             "service",
+            "rpc",
             "ops",
             "localnet",
             "conformance",
@@ -265,8 +278,9 @@ const NOT_IN_THE_CORE: [&str; 8] =
     ["tokio", "mio", "socket2", "tonic", "openraft", "sled", "rustls", "aws-config"];
 
 /// Modules that are given time and messages, and never take them.
-const WITHOUT_IO: [&str; 11] = [
+const WITHOUT_IO: [&str; 12] = [
     "types",
+    "provenance",
     "frost",
     "protocol",
     "key",

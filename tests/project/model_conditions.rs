@@ -19,6 +19,7 @@ struct Conditions {
     begin: BTreeMap<String, Kept>,
     removal: BTreeMap<String, Kept>,
     epochs: BTreeMap<String, Kept>,
+    chain_check: BTreeMap<String, Kept>,
     outside: Vec<Outside>,
 }
 
@@ -54,6 +55,7 @@ fn the_model_and_the_code_have_the_same_conditions() {
         &list.begin,
         &list.removal,
         &list.epochs,
+        &list.chain_check,
     ];
     for (condition, kept) in parts.into_iter().flatten() {
         match kept {

@@ -19,7 +19,10 @@ const SHARE: &str = "[[chain]]\nid = \"c\"\nkey = { backend = \"threshold\" }\n"
 const KEY: &str = "{ backend = \"file\", path = \"k\" }";
 
 /// A value that is taken only together with another setting.
-const TOGETHER: [(&str, &str); 1] = [("non_rp_extensions = true", "privval_version = \"v2\"")];
+const TOGETHER: [(&str, &str); 2] = [
+    ("non_rp_extensions = true", "privval_version = \"v2\""),
+    ("chain_check = \"required\"", "rpc = \"http://node\""),
+];
 
 /// A table of `cosigner.toml`, and the least that can stand in it.
 struct Table {

@@ -194,6 +194,7 @@ impl World {
         }
         let result = self.oracle.sign(&hrs, &content_of(fields));
         self.keeps(result, &hrs);
+        self.replay_after(fields);
     }
 
     /// I5: over what this request asked for, with only the time changed.

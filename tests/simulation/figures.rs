@@ -40,6 +40,8 @@ figures! {
     events: "events",
     messages: "messages delivered",
     requests: "requests",
+    examined: "own votes examined by the chain check",
+    denials: "single denials of them",
     signed: "signed",
     deputies: "of them through a deputy",
     hedged: "of them with more than one signing set",

@@ -26,6 +26,7 @@ mod operator;
 mod oracle;
 mod plan;
 mod processes;
+mod provenance;
 mod random;
 mod run;
 mod share_maker;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use cosigner::backend::Approved;
 use cosigner::custody::ApprovedStates;
-use cosigner::privval::RawAllowed;
+use cosigner::privval::{Fields, RawAllowed};
 use cosigner::protocol::{LinkId, Message};
 use cosigner::raft::Settled;
 use cosigner::signing::{Engine, Input, Task};
@@ -194,6 +194,8 @@ pub struct World {
     /// Whose disk went back or runs twice, and since when.
     pub faulty: Option<(MemberId, Micros)>,
     pub oracle: Oracle,
+    /// Everything that the cluster has signed.
+    pub own_votes: Vec<Fields>,
     pub story: Story,
     pub figures: Figures,
     pub validators: Validators,
@@ -243,6 +245,7 @@ impl World {
             root,
             dealt,
             tasks: Tasks::default(),
+            own_votes: Vec::new(),
             operator: Operator::default(),
             hand_over: HandOver::default(),
             old_signer: OldSigner::default(),
@@ -311,6 +314,9 @@ impl World {
             self.now = key.0;
             self.figures.events += 1;
             self.happens(event);
+            if self.done {
+                self.replay_all();
+            }
             if let Some(broken) = self.broken.take() {
                 return Err(broken);
             }

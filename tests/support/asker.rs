@@ -164,6 +164,12 @@ impl Asker {
         })
     }
 
+    /// Asks once, and returns whether the reply is the zero-length one.
+    pub fn is_told_to_ask_again(&mut self, ask: &Ask) -> bool {
+        let request = content::request(self.node.chain(), &ask.fields, None);
+        self.runtime.block_on(self.node.exchange(request)).unwrap().is_none()
+    }
+
     /// Asks for the public key, as a node does at its start.
     pub fn ask_public_key(&mut self, limit: Duration) -> Option<PublicKey> {
         let asked = self.node.public_key();

@@ -165,6 +165,27 @@ impl Comet {
         }
     }
 
+    /// Another node of this chain, which dials this one. Its own key is not a validator's.
+    pub fn follower(&self) -> Self {
+        let node = Self::init_of(&self.version, false);
+        let genesis = |node: &Self| node.home().join("config/genesis.json");
+        fs::copy(genesis(self), genesis(&node)).unwrap();
+        let peer = self.peer();
+        node.edit_p2p(|p2p| drop(p2p.insert("persistent_peers".into(), peer.into())));
+        for node in [self, &node] {
+            node.edit_p2p(|p2p| {
+                p2p.insert("allow_duplicate_ip".into(), true.into());
+                p2p.insert("addr_book_strict".into(), false.into());
+                p2p.insert("flush_throttle_timeout".into(), "5ms".into());
+            });
+        }
+        node
+    }
+
+    pub fn rpc_url(&self) -> String {
+        format!("http://{}", self.rpc)
+    }
+
     /// `ID@HOST:PORT`, by which others dial this node.
     fn peer(&self) -> String {
         let mut show = Command::new(&self.binary);

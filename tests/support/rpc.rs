@@ -1,10 +1,16 @@
 //! A mock of a CometBFT node's RPC.
 
+use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::sync::{Arc, Mutex};
 use std::thread;
+use std::time::{Duration, SystemTime};
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use chrono::{DateTime, Utc};
+use cosigner::privval::{Fields, Vote, VoteKind};
 use serde_json::{Value, json};
 
 use super::cluster::{CHAIN, Cluster, edit};
@@ -18,6 +24,61 @@ pub struct Chain {
     /// Takes connections, and never answers.
     pub hangs: bool,
     pub commits_asked: Vec<usize>,
+    /// The validator's precommits by height. Other blocks with `c` name it without a signature.
+    pub votes: BTreeMap<usize, SignedVote>,
+    /// The height and the round of the validator's prevote in `/consensus_state`.
+    pub open_prevote: Option<(usize, u8)>,
+    /// The pairs of votes that blocks carry as evidence, by height.
+    pub evidence: BTreeMap<usize, [SignedVote; 2]>,
+    /// Answers every request with this HTTP status, as a proxy does.
+    pub fails_with: Option<u16>,
+    /// Answers the requests whose path begins like this with HTTP 502.
+    pub fails_at: Option<&'static str>,
+    /// Does not answer `/consensus_state`, as a node that is waiting for its signer.
+    pub is_busy: bool,
+    /// The chain that it serves, if not that of the tests.
+    pub id: Option<&'static str>,
+    /// The time of the newest block, if the node shows one.
+    pub block_time: Option<SystemTime>,
+    /// How long each answer takes.
+    pub latency: Duration,
+}
+
+#[derive(Clone, Debug)]
+pub struct SignedVote {
+    pub fields: Fields,
+    pub signature: Vec<u8>,
+}
+
+impl Chain {
+    /// Commits a vote at its height, after blocks without one. One more block makes the commit final.
+    pub fn commit(&mut self, vote: SignedVote) {
+        let height = usize::try_from(vote.fields.hrs().height.get()).unwrap();
+        self.letters = format!("{:a<length$.length$}ca", self.letters, length = height - 1);
+        self.votes.insert(height, vote);
+    }
+}
+
+impl SignedVote {
+    /// The vote as evidence has it. A commit has the same fields in two places.
+    fn to_json(&self, address: &str) -> Value {
+        let Fields::Vote(Vote { kind, height, round, block_id, timestamp }) = &self.fields else {
+            panic!("a proposal is in no commit");
+        };
+        let block = block_id.as_ref().unwrap();
+        let hash = |hash: Option<[u8; 32]>| hex::encode_upper(hash.unwrap());
+        let time = DateTime::from_timestamp(timestamp.seconds(), timestamp.nanos().cast_unsigned());
+        json!({
+            "type": if *kind == VoteKind::Prevote { 1 } else { 2 },
+            "height": height.to_string(),
+            "round": round.get(),
+            "block_id": { "hash": hash(block.hash), "parts": { "total": block.parts_total, "hash": hash(block.parts_hash) } },
+            "block_id_flag": 2,
+            "validator_address": address,
+            "timestamp": time.unwrap().to_rfc3339(),
+            "signature": STANDARD.encode(&self.signature),
+        })
+    }
 }
 
 /// Serves a chain on loopback until the tests end. Returns its URL.
@@ -30,11 +91,20 @@ pub fn serve(chain: &Arc<Mutex<Chain>>, address: String) -> String {
             let lines = BufReader::new(&stream).lines().map_while(Result::ok);
             let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
             let mut chain = chain.lock().unwrap();
-            match head.first().and_then(|line| line.split(' ').nth(1)).filter(|_| !chain.hangs) {
+            let path = head.first().and_then(|line| line.split(' ').nth(1));
+            let hangs = chain.hangs || (chain.is_busy && path == Some("/consensus_state"));
+            match path.filter(|_| !hangs) {
                 Some(path) => {
                     let body = json!({ "result": answer(&mut chain, path, &address) });
-                    // The cosigner may have been stopped.
-                    let _ = write!(stream, "HTTP/1.0 200 OK\r\n\r\n{body}");
+                    let broken = chain.fails_at.filter(|it| path.starts_with(it)).map(|_| 502);
+                    let status = chain.fails_with.or(broken).unwrap_or(200);
+                    let reply = format!("HTTP/1.0 {status} X\r\n\r\n{body}");
+                    let latency = chain.latency;
+                    thread::spawn(move || {
+                        thread::sleep(latency);
+                        // The cosigner may have been stopped.
+                        let _ = stream.write_all(reply.as_bytes());
+                    });
                 }
                 None => unanswered.push(stream),
             }
@@ -50,12 +120,37 @@ pub fn set_rpc(cluster: &Cluster, id: usize, url: &str) {
 
 fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
     let latest = chain.letters.len();
+    if path == "/consensus_state" {
+        let summary = |(height, round)| {
+            format!(
+                "Vote{{0:{} {height}/{round:02}/SIGNED_MSG_TYPE_PREVOTE(Prevote) 00 00 @ 0}}",
+                address.get(..12).unwrap()
+            )
+        };
+        let prevote = chain.open_prevote.map_or("nil-Vote".to_owned(), summary);
+        let open = chain.open_prevote.map_or(latest + 1, |(height, _)| height);
+        let votes = [json!({ "prevotes": [prevote] })];
+        return json!({ "round_state": { "height/round/step": format!("{open}/0/4"), "height_vote_set": votes } });
+    }
     let Some(height) = path.split(['?', '&']).find_map(|it| it.strip_prefix("height=")) else {
-        let heights = json!({ "latest_block_height": latest.to_string(), "catching_up": chain.is_catching_up });
-        return json!({ "node_info": { "network": CHAIN }, "sync_info": heights });
+        let time = chain.block_time.map(|time| DateTime::<Utc>::from(time).to_rfc3339());
+        let sync = json!({
+            "latest_block_height": latest.to_string(),
+            "latest_block_time": time,
+            "catching_up": chain.is_catching_up,
+        });
+        return json!({ "node_info": { "network": chain.id.unwrap_or(CHAIN) }, "sync_info": sync });
     };
     let height: usize = height.parse().unwrap();
-    let letter = chain.letters.as_bytes()[height - 1];
+    // A test may have shortened the chain since the cosigner read its height.
+    let Some(letter) = chain.letters.as_bytes().get(height - 1).copied() else {
+        return Value::Null;
+    };
+    if path.starts_with("/block") {
+        let [first, second] = chain.evidence[&height].each_ref().map(|vote| vote.to_json(address));
+        let evidence = [json!({ "value": { "vote_a": first, "vote_b": second } })];
+        return json!({ "block": { "evidence": { "evidence": evidence } } });
+    }
     if path.starts_with("/validators") {
         let address = if letter == b'-' { "00" } else { address };
         return json!({ "validators": [{ "address": address }], "total": "1" });
@@ -66,5 +161,11 @@ fn answer(chain: &mut Chain, path: &str, address: &str) -> Value {
         b'n' => json!({ "block_id_flag": 3, "validator_address": address }),
         _ => json!({ "block_id_flag": 1, "validator_address": "" }),
     };
-    json!({ "canonical": height < latest, "signed_header": { "commit": { "round": 0, "signatures": [own] } } })
+    let mut commit =
+        chain.votes.get(&height).map_or(json!({ "round": 0 }), |vote| vote.to_json(address));
+    commit["signatures"] =
+        json!([if chain.votes.contains_key(&height) { commit.clone() } else { own }]);
+    let header =
+        json!({ "evidence_hash": if chain.evidence.contains_key(&height) { "AB" } else { "" } });
+    json!({ "canonical": height < latest, "signed_header": { "header": header, "commit": commit } })
 }

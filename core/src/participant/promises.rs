@@ -160,7 +160,7 @@ impl Participant {
         self.activate(chain, Event::Follow(Reports { told, threshold, lowest: 0 }), now)
     }
 
-    fn activate(
+    pub(super) fn activate(
         &mut self,
         chain: &ChainId,
         event: Event<'_>,
@@ -171,6 +171,7 @@ impl Participant {
         let state = self.chains.get_mut(chain)?;
         let next = transition(Some(&state.record), event, now).ok()?;
         state.record = next.record().clone();
+        state.agreements.forget_through(state.record.hrs());
         Some(next)
     }
 
@@ -187,6 +188,8 @@ impl Participant {
         let own = (!state.unread).then_some(&state.record);
         let reports = Reports { told, threshold: state.weakest_threshold(), lowest };
         let next = transition(own, Event::Learn(reports), now).ok()?;
+        // Even if the record stays as it is, it now also stands for what the others have signed.
+        state.agreements.forget_through(next.record().hrs());
         // Rewrite a damaged file even if the record does not change.
         if state.receipt.is_some() && *next.record() == state.record {
             return None;

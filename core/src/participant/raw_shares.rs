@@ -25,7 +25,7 @@ const MOST_WAITING: usize = 8;
 #[derive(Debug, thiserror::Error)]
 pub enum RawDenial {
     /// Another signer may be using the key.
-    #[error("raw bytes are not signed while the key is staged or handed over")]
+    #[error("raw bytes are not signed while the key is suspended, staged or handed over")]
     KeyInactive,
     /// The chain's settings or the bytes themselves forbid it.
     #[error(transparent)]

@@ -86,8 +86,8 @@ pub enum Denial {
 /// Why nothing is signed above a ceiling, and what lifts it without signing again what another signer has signed.
 fn above_ceiling(asked: Height, ceiling: Height) -> String {
     if ceiling == Height::FIRST {
-        return "this chain was handed over to another signer, so it is not known what was signed since; if this cluster is to \
-                sign on, stop that signer for good, and all cosigners; run `cosigner state raise` on each, with a height that the \
+        return "this chain was handed over to another signer, or is suspended (then see `cosigner resume --help`), so it is not known \
+                what was signed since; after a handover, if this cluster is to sign on, stop that signer for good, and all cosigners; run `cosigner state raise` on each, with a height that the \
                 chain has not reached, before any is started"
             .to_owned();
     }

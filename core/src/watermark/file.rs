@@ -91,6 +91,15 @@ impl WatermarkFile {
         key: &KeyId,
         now: UnixMillis,
     ) -> Result<(), FileError> {
+        Self::reset_to(dir, chain, key, &Record::never_signed(now))
+    }
+
+    fn reset_to(
+        dir: &Path,
+        chain: &ChainId,
+        key: &KeyId,
+        record: &Record,
+    ) -> Result<(), FileError> {
         let path = dir.join(file_name(chain, key));
         let mut disk = FileDisk::open(&path)?;
         let content = disk.read().map_err(Fault::io("read"));
@@ -99,7 +108,7 @@ impl WatermarkFile {
             .and_then(|old| {
                 // Former shares are over in the next network, too: their holders are still not the present ones.
                 let lowest = old.iter().map(|stored| stored.record.lowest()).fold(0, u32::max);
-                replace(&path, &old, 0, chain, key, &Record::never_signed(now).with_lowest(lowest))
+                replace(&path, &old, 0, chain, key, &record.clone().with_lowest(lowest))
             })
             .map_err(|fault| FileError::new(&path, fault))
     }

@@ -23,6 +23,9 @@ pub enum KeyState {
     /// The signing state was exported for another signer. Only this cosigner's operator can undo
     /// that.
     HandedOver,
+    /// The chain has a vote at this height that these cosigners do not account for. Only an operator
+    /// can activate the key again.
+    Suspended(Height),
 }
 
 /// Something that a cosigner does with a key.
@@ -46,7 +49,9 @@ impl KeyState {
             // A node accepts one signer, so dialling could displace the previous one.
             (Self::Staged, _) => false,
             // The chain is in the settings, so its node gets a denial rather than silence.
-            (Self::LeftOut | Self::HandedOver, key_use) => key_use == KeyUse::Dial,
+            (Self::LeftOut | Self::HandedOver | Self::Suspended(_), key_use) => {
+                key_use == KeyUse::Dial
+            }
         }
     }
 
@@ -61,6 +66,7 @@ impl KeyState {
             Self::Staged => "staged",
             Self::Active | Self::ActiveUpTo(_) => "active",
             Self::LeftOut | Self::HandedOver => "handed_over",
+            Self::Suspended(_) => "suspended",
         }
     }
 }
@@ -73,6 +79,7 @@ impl fmt::Display for KeyState {
             Self::Active => f.write_str("active"),
             Self::ActiveUpTo(ceiling) => write!(f, "active up to height {ceiling}"),
             Self::LeftOut | Self::HandedOver => f.write_str("handed over"),
+            Self::Suspended(height) => write!(f, "suspended at height {height}"),
         }
     }
 }
@@ -92,6 +99,7 @@ mod tests {
             (KeyState::ActiveUpTo(height(1)), [true, true, true, false]),
             (KeyState::LeftOut, [true, false, false, false]),
             (KeyState::HandedOver, [true, false, false, false]),
+            (KeyState::Suspended(height(2)), [true, false, false, false]),
         ] {
             assert_eq!(uses.map(|key_use| state.permits(key_use)), expected, "{state:?}");
         }

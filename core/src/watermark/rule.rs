@@ -87,6 +87,10 @@ pub struct Record {
     epochs: Epochs,
     /// No shares of an earlier generation are given.
     lowest: u32,
+    /// The height of the foreign vote. Peers and earlier releases see a suspended key as left out.
+    suspended_at: Option<Height>,
+    /// The time of the last `state reset`.
+    reset_at: Option<UnixMillis>,
 }
 
 /// The rule permits the request.
@@ -184,7 +188,9 @@ impl Record {
             (None, None) => KeyState::Active,
             (None, Some(ceiling)) => KeyState::ActiveUpTo(ceiling),
             (Some(_), _) if self.mark == Self::before_begin(self.at).mark => KeyState::Staged,
-            (Some(Elsewhere::LeftOut), _) => KeyState::LeftOut,
+            (Some(Elsewhere::LeftOut), _) => {
+                self.suspended_at.map_or(KeyState::LeftOut, KeyState::Suspended)
+            }
             (Some(Elsewhere::HandedOver), _) => KeyState::HandedOver,
         }
     }
@@ -198,7 +204,9 @@ impl Record {
         lowest: u32,
         now: UnixMillis,
     ) -> Self {
-        Self { mark, at: now, credit: MAX_CREDIT, ceiling, elsewhere, epochs, lowest }
+        let (suspended_at, reset_at) = (None, None);
+        let (at, credit) = (now, MAX_CREDIT);
+        Self { mark, at, credit, ceiling, elsewhere, epochs, lowest, suspended_at, reset_at }
     }
 
     /// A record with a mark from elsewhere and the credit of a new record.
@@ -218,7 +226,17 @@ impl Record {
 
     /// A record from a file. The rule cuts the credit to the chain's limit.
     pub(super) const fn from_parts(mark: Option<Mark>, at: UnixMillis, credit: u64) -> Self {
-        Self { mark, at, credit, ceiling: None, elsewhere: None, epochs: Epochs::NONE, lowest: 0 }
+        Self {
+            mark,
+            at,
+            credit,
+            ceiling: None,
+            elsewhere: None,
+            epochs: Epochs::NONE,
+            lowest: 0,
+            suspended_at: None,
+            reset_at: None,
+        }
     }
 
     /// The same record with another ceiling, or none. A file never takes a higher one than it has: see
@@ -233,6 +251,9 @@ impl Record {
     #[must_use]
     pub const fn with_elsewhere(mut self, elsewhere: Option<Elsewhere>) -> Self {
         self.elsewhere = elsewhere;
+        if !matches!(elsewhere, Some(Elsewhere::LeftOut)) {
+            self.suspended_at = None;
+        }
         if elsewhere.is_some() {
             // Its file has no place for what was saved up, and nobody knows how far the chain goes on.
             self.credit = MAX_CREDIT;
@@ -246,7 +267,39 @@ impl Record {
     pub fn keeping_limits_of(self, former: &Self) -> Self {
         let ceiling = former.ceiling.into_iter().chain(self.ceiling).min();
         let epochs = self.epochs.latest(former.epochs);
-        self.with_ceiling(ceiling).with_lowest(former.lowest).with_epochs(epochs)
+        let reset_at = self.reset_at.max(former.reset_at);
+        let record = self.with_ceiling(ceiling).with_lowest(former.lowest).with_epochs(epochs);
+        record.with_reset_at(reset_at)
+    }
+
+    /// The same record, suspended because of a vote at this height.
+    pub(super) const fn suspended(self, height: Height) -> Self {
+        let mut record = self.with_elsewhere(Some(Elsewhere::LeftOut));
+        record.suspended_at = Some(height);
+        record
+    }
+
+    /// The same record, suspended at this height if it is left out. No other state changes.
+    pub(crate) fn noting_suspension(self, height: Option<Height>) -> Self {
+        match height.filter(|_| self.state() == KeyState::LeftOut) {
+            Some(height) => self.suspended(height),
+            None => self,
+        }
+    }
+
+    /// The height of the vote because of which the key is suspended.
+    pub const fn suspended_at(&self) -> Option<Height> {
+        self.suspended_at
+    }
+
+    pub(super) const fn with_reset_at(mut self, reset_at: Option<UnixMillis>) -> Self {
+        self.reset_at = reset_at;
+        self
+    }
+
+    /// When `state reset` last made this cosigner forget its signatures.
+    pub const fn reset_at(&self) -> Option<UnixMillis> {
+        self.reset_at
     }
 
     /// The same record with other versions of its limits.
@@ -342,6 +395,8 @@ impl Record {
             elsewhere: self.elsewhere,
             epochs: self.epochs,
             lowest: self.lowest,
+            suspended_at: self.suspended_at,
+            reset_at: self.reset_at,
         }))
     }
 

@@ -5,7 +5,8 @@
 //!
 //! The [`Epochs`] follow, if there are any. Earlier releases do not read them, and write zeros there.
 //! Their checksum covers the limits but not the watermark, so they survive the interrupted write of a
-//! vote. If it does not match, the limits have no epochs. The rest of the slot is zero and is not read.
+//! vote. If it does not match, the limits have no epochs. The notes of the chain check follow in the same
+//! way. Without them a suspended key is left out, and still signs nothing. The rest of the slot is zero.
 //!
 //! | bytes | what |
 //! |---|---|
@@ -30,6 +31,9 @@
 //! | 512..520 | epoch of the ceiling |
 //! | 520..528 | epoch of the handover |
 //! | 528..560 | SHA-256 of both epochs, the ceiling that was set (0 for none), and a byte: 0 active, 1 left out, 2 handed over |
+//! | 560..568 | the height at which a key that is left out was suspended; 0 for none |
+//! | 568..576 | the time of the last `state reset`, in milliseconds since the Unix epoch; 0 for none |
+//! | 576..608 | SHA-256 of bytes 560..576 |
 
 use sha2::{Digest as _, Sha256};
 
@@ -52,6 +56,9 @@ const BODY_BYTES: usize = 480;
 const SUM_BYTES: usize = 32;
 /// Both epochs and their checksum.
 const EPOCH_BYTES: usize = 16 + SUM_BYTES;
+
+/// The height of a suspension, the time of a reset, and their checksum.
+const NOTE_BYTES: usize = 16 + SUM_BYTES;
 
 const NEVER_SIGNED: u8 = 0;
 const BYTES_UNKNOWN: u8 = 1;
@@ -103,8 +110,10 @@ pub(super) fn encode(stored: &Stored) -> Result<[u8; SLOT_BYTES], Fault> {
     let body = body(stored)?;
     let mut slot = [0; SLOT_BYTES];
     let sum: [u8; SUM_BYTES] = Sha256::digest(&body).into();
-    let epochs = epoch_bytes(&stored.record);
-    for (to, from) in slot.iter_mut().zip(body.iter().chain(&sum).chain(epochs.iter().flatten())) {
+    let epochs = epoch_bytes(&stored.record).unwrap_or([0; EPOCH_BYTES]);
+    let notes = note_bytes(stored.record.suspended_at(), stored.record.reset_at());
+    let content = body.iter().chain(&sum).chain(&epochs).chain(notes.iter().flatten());
+    for (to, from) in slot.iter_mut().zip(content) {
         *to = *from;
     }
     Ok(slot)
@@ -132,6 +141,7 @@ pub(super) fn decode(slot: &[u8]) -> Result<Stored, Unreadable> {
     let ceiling = read_ceiling(Reader(ceiling)).ok_or(Unreadable::Damaged)?;
     stored.record = with_limits(stored.record, ceiling);
     stored.record = with_stored_epochs(stored.record, epochs);
+    stored.record = with_stored_notes(stored.record, epochs.get(EPOCH_BYTES..).unwrap_or_default());
     match body(&stored) {
         Ok(again) if again == body_bytes => Ok(stored),
         _ => Err(Unreadable::Damaged),
@@ -168,6 +178,39 @@ fn with_stored_epochs(record: Record, bytes: &[u8]) -> Record {
 
     let is_valid = epoch_bytes(&versioned).is_some_and(|expected| bytes.starts_with(&expected));
     if is_valid { versioned } else { versioned.with_epochs(Epochs::NONE) }
+}
+
+/// The notes of the chain check with their checksum; `None` if there are none.
+fn note_bytes(
+    suspended_at: Option<Height>,
+    reset_at: Option<UnixMillis>,
+) -> Option<[u8; NOTE_BYTES]> {
+    if suspended_at.is_none() && reset_at.is_none() {
+        return None;
+    }
+    let height = suspended_at.map_or(0, Height::get).to_be_bytes();
+    let time = reset_at.unwrap_or_default().0.to_be_bytes();
+    let sum = Sha256::new_with_prefix(height).chain_update(time).finalize();
+
+    let mut bytes = [0; NOTE_BYTES];
+    for (to, from) in bytes.iter_mut().zip(height.iter().chain(&time).chain(&sum)) {
+        *to = *from;
+    }
+    Some(bytes)
+}
+
+/// Adds the notes at the start of `bytes`, if their checksum matches.
+fn with_stored_notes(record: Record, bytes: &[u8]) -> Record {
+    let mut reader = Reader(bytes);
+    let height = reader.take().map(i64::from_be_bytes).filter(|height| *height > 0);
+    let suspended_at = height.and_then(|height| Height::new(height).ok());
+    let reset_at = reader.take().map(u64::from_be_bytes).filter(|time| *time > 0).map(UnixMillis);
+    if !note_bytes(suspended_at, reset_at).is_some_and(|expected| bytes.starts_with(&expected)) {
+        return record;
+    }
+
+    // An interrupted write can leave the notes of an older record behind a newer one.
+    record.noting_suspension(suspended_at).with_reset_at(reset_at)
 }
 
 /// The ceiling of a record, and whether another signer may have signed since.

@@ -11,11 +11,13 @@ mod commands;
 mod epochs;
 mod peers;
 mod provision;
+mod suspension;
 #[cfg(test)]
 mod tests;
 
 use super::merge::Told;
 use super::rule::{Mark, Record};
+use crate::privval::Fields;
 use crate::types::{Height, Hrs, Threshold, UnixMillis};
 
 /// Something that can change the state of a key on one cosigner.
@@ -38,6 +40,10 @@ pub enum Event<'a> {
         /// The records of the peers that are already active.
         active: &'a [Told],
     },
+    /// The chain has a vote of this key that the cosigners do not account for.
+    Suspend(&'a Fields),
+    /// `resume`: the other signer has stopped, and has signed nothing above this height.
+    Resume(Height),
     /// The cosigner starts or reloads without the chain in its settings.
     LeaveOut,
     /// Peers report their records of a chain that this cosigner serves, in a state recovery or a
@@ -116,9 +122,12 @@ pub enum Refusal {
     /// The key is staged, so its last signature is unknown here.
     #[error("the key is staged")]
     Staged,
-    /// The key is staged, left out or handed over.
+    /// The key is staged, left out, handed over or suspended.
     #[error("the key is not active")]
     Inactive,
+    /// Only a suspended key can be resumed.
+    #[error("the key is not suspended")]
+    NotSuspended,
     /// The event would activate a key that is active already.
     #[error("the key is already active")]
     AlreadyActive,
@@ -187,7 +196,8 @@ impl Transition {
 /// Applies an event to the record of a key. `own` is `None` if no record can be read.
 ///
 /// Whatever the event, retired generations of shares stay retired. Only [`Event::SetCeiling`] and
-/// [`Event::Reset`] lift a ceiling, and only [`Event::Reset`] lowers the watermark.
+/// [`Event::Reset`] lift a ceiling, and only [`Event::Reset`] lowers the watermark. Only an
+/// operator's command ends a suspension.
 ///
 /// # Errors
 /// [`Refusal`] if the event does not apply to the key in its present state.
@@ -204,6 +214,8 @@ pub fn transition(
         Event::Import(last) => commands::import(existing?, last, now)?,
         Event::Reset => commands::reset(own, now)?,
         Event::Begin { last, active } => commands::begin(existing?, last, active, now)?,
+        Event::Suspend(vote) => suspension::suspend(existing?, vote, now)?,
+        Event::Resume(height) => suspension::resume(existing?, height, now)?,
         Event::LeaveOut => commands::leave_out(existing?),
         Event::Learn(reports) => peers::learn(own, reports, now),
         Event::LearnUnserved(reports) => peers::learn_unserved(own, reports, now),
@@ -229,7 +241,7 @@ pub fn transition(
     };
     let mut next = Transition { record, lifts };
     if let Some(own) = own {
-        next.record = next.applied_to(own);
+        next.record = suspension::keep(own, next.applied_to(own), event);
     }
     let epochs = epochs::after(own, &next.record, event, now);
     Ok(Transition { record: next.record.with_epochs(epochs), lifts })

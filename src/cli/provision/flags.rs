@@ -6,10 +6,12 @@ use std::path::PathBuf;
 use clap::ArgGroup;
 
 use crate::cli::address::{chain_id, prefix};
+use crate::cli::rpc::{NEW_CHAIN_HELP, UrlParser, given_urls};
 use crate::cli::state::{check_chain, height, now, verifies};
 use crate::cli::{Failure, network};
 use crate::config::{Bech32Prefix, KeySource, NewChain};
 use crate::fs::read_text;
+use crate::rpc::{RpcUrl, RpcUrls};
 use crate::types::{ChainId, ClusterKey, Height, PublicKey, UnixMillis};
 use crate::validator::Address as ValidatorAddress;
 use crate::watermark::{Dialect, Record, read_state};
@@ -42,6 +44,9 @@ pub(in crate::cli) struct ChainArgs {
     /// A validator to dial, tcp://host:port, unix://path or noise://PEERID@ip:port; may be repeated
     #[arg(long = "validator", value_name = "ADDR")]
     pub(in crate::cli) validators: Vec<ValidatorAddress>,
+    // Not a flattened `NewChainRpc`: clap would then never fill the `Option<ChainArgs>` of `init`.
+    #[arg(long, value_name = "URL", value_parser = UrlParser, help = NEW_CHAIN_HELP)]
+    rpc: Vec<RpcUrl>,
 }
 
 /// A chain's key, as homes begin with it.
@@ -52,6 +57,7 @@ pub(in crate::cli) struct NewKey<'a> {
     pub(in crate::cli) source: KeySource,
     /// The watermark that every home begins with.
     pub(in crate::cli) record: Record,
+    rpc: Option<RpcUrls>,
 }
 
 impl ChainArgs {
@@ -120,7 +126,7 @@ impl ChainArgs {
     ) -> Result<NewKey<'_>, Failure> {
         let record = self.record(&public_key, now())?;
         network::warn_of_algorithm(&self.chain_id, public_key.algorithm());
-        Ok(NewKey { args: self, public_key, source, record })
+        Ok(NewKey { args: self, public_key, source, record, rpc: given_urls(&self.rpc)? })
     }
 }
 
@@ -134,6 +140,7 @@ impl NewKey<'_> {
             // The member list has it.
             public_key: None,
             validators: self.args.validators.clone(),
+            rpc: self.rpc.clone(),
         }
     }
 

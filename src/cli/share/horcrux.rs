@@ -14,13 +14,14 @@ use crate::cli::keygen::next_steps;
 use crate::cli::reshare::show;
 use crate::cli::state::{now, read_state_file, signed_elsewhere};
 use crate::cli::{Failure, network};
-use crate::config::default_prefix;
+use crate::config::{NewChain, default_prefix};
 use crate::custody::Past;
 use crate::fs::read_text;
 use crate::home::Home;
 use crate::key_share::KeyShare;
 use crate::keystore::HeldShare;
 use crate::node::Shard;
+use crate::rpc::RpcUrls;
 use crate::types::{Algorithm, ChainId, ClusterKey, MemberId, PublicKey};
 use crate::watermark::{Dialect, Mark, Record, highest};
 
@@ -54,6 +55,7 @@ pub(super) struct Import<'a> {
     pub(super) state_files: &'a [PathBuf],
     /// What the operator says instead of files.
     pub(super) given: Option<Record>,
+    pub(super) rpc: Option<RpcUrls>,
 }
 
 impl Import<'_> {
@@ -76,8 +78,12 @@ impl Import<'_> {
                 "no node of a cluster runs with this home: start it, and import the shard then",
             )
         })?;
-        let new =
-            NewChainKey { chain, public_key: &public_key, first: first.as_ref(), tables: None };
+        let tables = self
+            .rpc
+            .clone()
+            .map(|urls| NewChain { rpc: Some(urls), ..NewChain::split(chain) }.render());
+        let tables = tables.as_ref().map(|tables| tables.as_str());
+        let new = NewChainKey { chain, public_key: &public_key, first: first.as_ref(), tables };
         let Some(made) = running.bring(&new, shard)? else { return crate::cli::print(KEPT) };
         crate::cli::print(&format!(
             "{}{}{}Then destroy the shards of Horcrux and their backups: enough of them still are the key.\n",

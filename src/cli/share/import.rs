@@ -10,9 +10,10 @@ use crate::cli::add_chain::{Addition, Floor, TakenHome, has_already, write_all};
 use crate::cli::address::chain_id;
 use crate::cli::bring_key::{KEPT, NewChainKey, RunningMember};
 use crate::cli::reshare::show;
+use crate::cli::rpc::NewChainRpc;
 use crate::cli::state::{height, now, words};
 use crate::cli::{Failure, network};
-use crate::config::{parse_cluster, with_required_settings};
+use crate::config::{parse_cluster, with_required_settings, with_rpc};
 use crate::custody::Past;
 use crate::home::{Home, KnownMembers};
 use crate::key_share::KeyShare;
@@ -62,6 +63,8 @@ pub(in crate::cli) struct Args {
     #[arg(long, group = "floor", requires = "from")]
     state_later: bool,
     #[command(flatten)]
+    rpc: NewChainRpc,
+    #[command(flatten)]
     passphrase: PassphraseArgs,
 }
 
@@ -73,7 +76,15 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     {
         let given = given.or_else(|| args.state_later.then(|| Record::before_begin(now())));
         let (file, state_files) = (&args.file, &args.state_files);
-        return horcrux::Import { file, chain, threshold, state_files, given }.run(home);
+        return horcrux::Import {
+            file,
+            chain,
+            threshold,
+            state_files,
+            given,
+            rpc: args.rpc.urls()?,
+        }
+        .run(home);
     }
     match RunningMember::of(home)? {
         Some(running) => into_running(&running, args, given),
@@ -136,6 +147,9 @@ fn open(
     // An export has the settings of a home, which must stay those of the other cosigners.
     if first.is_some() {
         content.settings = with_required_settings(&content.settings, &head.chain);
+    }
+    if let Some(urls) = args.rpc.urls()? {
+        content.settings = with_rpc(&content.settings, &head.chain, &urls);
     }
     Ok(Opened { head, content, list, key, share, first })
 }

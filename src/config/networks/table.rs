@@ -46,8 +46,7 @@ pub const NETWORKS: &[Network] = &[
         ..plain("Initia", &["interwoven-1", "initiation-2"], Some("init"))
     },
     Network {
-        limits: &["a node that runs Autobahn consensus cannot use a remote signer, and the `rpc` \
-                   setting does not understand Sei's RPC"],
+        limits: &["a node that runs Autobahn consensus cannot use a remote signer"],
         ..plain("Sei", &["pacific-1", "atlantic-2"], Some("sei"))
     },
     // Its testnet is left out, because many private networks are also called `devnet-1`.

@@ -1,7 +1,7 @@
 use std::path::Path;
 
 use super::*;
-use crate::config::{KeySource, NewChain, Settings, with_required_settings};
+use crate::config::{NewChain, Settings, with_required_settings};
 
 fn chain(id: &str) -> ChainId {
     ChainId::new(id).unwrap()
@@ -35,13 +35,7 @@ fn a_new_chain_of_every_supported_network_has_all_it_needs() {
             assert_eq!(Network::find(&id).unwrap().name, network.name);
             assert_eq!(default_prefix(&id).as_str(), network.bech32_prefix.unwrap_or("cosmos"));
 
-            let new = NewChain {
-                chain: id,
-                prefix: None,
-                key: KeySource::Threshold,
-                public_key: None,
-                validators: Vec::new(),
-            };
+            let new = NewChain::split(&id);
             let warnings = warnings(&new.render());
             assert_eq!(warnings.len(), usize::from(network.refusal.is_some()), "{warnings:?}");
         }

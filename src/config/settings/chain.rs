@@ -1,6 +1,7 @@
 //! `[[chain]]`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
 use std::path::Path;
 use std::str::FromStr;
 
@@ -14,7 +15,8 @@ use crate::config::read::{Chain, Number, Parsed, PublicKeyText, public_key};
 use crate::config::text::{Lines, quoted};
 use crate::config::{ConfigError, GiveUp, ValueError};
 use crate::privval::{Dialect, RawBytes, Version, VoteEncoding};
-use crate::types::{ChainId, HostPort, PublicKey};
+use crate::rpc::RpcUrls;
+use crate::types::{ChainId, PublicKey};
 use crate::watermark::JumpLimit;
 
 #[derive(Clone, Debug)]
@@ -32,8 +34,9 @@ pub struct ChainSettings {
     pub height_jump: JumpLimit,
     /// What its addresses begin with, before `valcons`.
     pub bech32_prefix: Bech32Prefix,
-    /// The RPC of one of its nodes, whose blocks are compared with what was signed.
-    pub rpc: Option<HostPort>,
+    /// The RPCs of its nodes, whose blocks are compared with what was signed.
+    pub rpc: Option<RpcUrls>,
+    pub chain_check: ChainCheck,
 }
 
 impl ChainSettings {
@@ -47,19 +50,54 @@ impl ChainSettings {
             ("raw_bytes", quoted(self.dialect.raw_bytes)),
             ("vote_encoding", quoted(self.vote_encoding)),
             ("bech32_prefix", quoted(self.bech32_prefix.as_str())),
+            ("chain_check", quoted(self.chain_check)),
             ("height_jump", format!("{{ most = {most}, per_second = {per_second} }}")),
         ];
         all.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
     }
 }
 
-struct Rpc(HostPort);
+/// What a cosigner does about votes on the chain that the cluster did not make.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum ChainCheck {
+    Off,
+    /// It reports them, and keeps signing.
+    Warn,
+    /// It suspends the key. If no RPC answers at the start, it signs anyway.
+    #[default]
+    On,
+    /// The same, but it starts signing only after a successful check.
+    Required,
+}
 
-impl FromStr for Rpc {
+impl ChainCheck {
+    const ALL: [Self; 4] = [Self::Off, Self::Warn, Self::On, Self::Required];
+
+    /// Whether a finding stops signatures.
+    pub const fn is_enforced(self) -> bool {
+        matches!(self, Self::On | Self::Required)
+    }
+}
+
+impl fmt::Display for ChainCheck {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Off => "off",
+            Self::Warn => "warn",
+            Self::On => "on",
+            Self::Required => "required",
+        })
+    }
+}
+
+impl FromStr for ChainCheck {
     type Err = ValueError;
 
     fn from_str(text: &str) -> Result<Self, ValueError> {
-        HostPort::of_rpc(text).map(Self)
+        let found = Self::ALL.into_iter().find(|mode| mode.to_string() == text);
+        found.ok_or_else(|| {
+            ValueError::new("expected \"off\", \"warn\", \"on\" or \"required\"".to_owned())
+        })
     }
 }
 
@@ -80,7 +118,8 @@ pub(super) struct RawChain {
     vote_encoding: Option<Parsed<VoteEncoding>>,
     height_jump: Option<RawJump>,
     bech32_prefix: Option<Parsed<Bech32Prefix>>,
-    rpc: Option<Parsed<Rpc>>,
+    rpc: Option<RpcUrls>,
+    chain_check: Option<Spanned<Parsed<ChainCheck>>>,
 }
 
 #[derive(Deserialize)]
@@ -187,7 +226,14 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
             .unwrap_or(default.per_second),
     });
     let bech32_prefix = raw.bech32_prefix.map(|prefix| prefix.0).unwrap_or_default();
-    let rpc = raw.rpc.map(|rpc| rpc.0.0);
+    let is_required = |it: &&Spanned<Parsed<ChainCheck>>| it.get_ref().0 == ChainCheck::Required;
+    if let Some(required) = raw.chain_check.as_ref().filter(is_required)
+        && raw.rpc.is_none()
+    {
+        return Err(place.lines.line(required).refuse(format_args!(
+            "chain {id} has chain_check = \"required\" but no `rpc`, so it could never sign; add `rpc`"
+        )));
+    }
     Ok(ChainSettings {
         id,
         key,
@@ -197,7 +243,8 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
         vote_encoding: raw.vote_encoding.map(|encoding| encoding.0).unwrap_or_default(),
         height_jump,
         bech32_prefix,
-        rpc,
+        rpc: raw.rpc,
+        chain_check: raw.chain_check.map(|mode| mode.into_inner().0).unwrap_or_default(),
     })
 }
 

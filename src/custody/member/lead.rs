@@ -229,8 +229,23 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let chain = key.chain.clone();
         let told = self.ask(source, Call::TellSettings { chain: chain.clone() }).await;
         let Ok(CallReply::Settings(lines)) = told else { return };
-        for (&member, _) in new.into_iter().filter(|_| !lines.is_empty()) {
-            let call = Call::Settings { chain: chain.clone(), lines: lines.clone() };
+        let new: Vec<MemberId> = new.into_iter().map(|(member, _)| *member).collect();
+        self.offer_settings(&chain, &new, &lines, say).await;
+    }
+
+    /// Sends lines of `cosigner.toml` to members, which take them if the chain is new to them.
+    pub async fn offer_settings<'m>(
+        &self,
+        chain: &ChainId,
+        members: impl IntoIterator<Item = &'m MemberId>,
+        lines: &str,
+        say: Say<'_>,
+    ) {
+        if lines.is_empty() {
+            return;
+        }
+        for &member in members {
+            let call = Call::Settings { chain: chain.clone(), lines: lines.to_owned() };
             if let Ok(CallReply::Refused(why)) | Err(why) = self.ask(member, call).await {
                 say(format!("member {member} has the default settings of the chain: {why}"));
             }

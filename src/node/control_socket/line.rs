@@ -13,9 +13,11 @@ use serde::{Deserialize, Serialize};
 use crate::custody::{Change, SecretJson, Shard};
 use crate::home::{Home, MemberChange};
 use crate::node::begin_keeper::{BeginRequest, Beginning, Withdrawal};
+use crate::node::chain_check::{KeyReports, ResumeRequest};
 use crate::node::change_keeper::ChangeRequest;
 use crate::node::reload::Reload;
 use crate::protocol::Certificates;
+use crate::rpc::RpcUrls;
 use crate::types::{CertificatePin, ChainId, MemberId};
 
 /// Longest line in bytes, with its line end.
@@ -39,6 +41,8 @@ pub enum ControlRequest {
     Change(ChangeRequest),
     /// The old signer of a chain has stopped.
     Begin(BeginRequest),
+    /// Resume a suspended key on all its holders.
+    Resume(ResumeRequest),
     /// Make a key with all members. Replies follow until it is there.
     NewKey {
         chain: ChainId,
@@ -46,6 +50,9 @@ pub enum ControlRequest {
         /// Ed25519 otherwise.
         #[serde(default, skip_serializing_if = "std::ops::Not::not")]
         is_bls: bool,
+        /// The `rpc` of the new chain on all members.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        rpc: Option<RpcUrls>,
     },
     /// Take this member's shard of a key that another program has split. If it is the last one, replies follow until
     /// all members have shares of the key.
@@ -94,6 +101,7 @@ pub enum ControlReply {
     },
     Beginning(Beginning),
     Withdrawn(Withdrawal),
+    Keys(KeyReports),
     /// A step of making shares is done. More replies follow.
     Step {
         what: String,

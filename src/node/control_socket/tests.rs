@@ -48,13 +48,15 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
     let reloader =
         Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
     let begins = BeginKeeper::start(me, home, [].iter(), &node.events, &History::default(), None);
+    let checker =
+        ChainChecker::start(me, std::iter::empty(), &node.events, &History::default(), None);
     ControlSocket::open(
         home,
         ControlHandler {
             node,
             keepers: Keepers {
                 certificates: Some(certificates),
-                ..Keepers::alone(begins, reloader)
+                ..Keepers::alone(begins, checker, reloader)
             },
             drain: unbounded_channel().0,
         },

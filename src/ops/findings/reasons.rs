@@ -19,6 +19,8 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
                 Some(chain),
                 Some(seen),
             ) => seen.unable.contains_key(&chain.id),
+            // `chain_check` says it, with the height.
+            (Some(NotReady::KeySuspended), ..) => true,
             (Some(NotReady::NoKey), _, Some(seen)) => !seen.unable.is_empty(),
             _ => false,
         };
@@ -103,6 +105,7 @@ const fn in_words(reason: NotReady) -> (&'static str, &'static str) {
             ("a validator asks for what the settings rule out", "read the log")
         }
         NotReady::NoKey => ("there is no key to sign with yet", "read the log"),
+        NotReady::KeySuspended => ("a key is suspended", "see `cosigner resume --help`"),
         NotReady::FormerShare => {
             ("a share cannot sign", "run `cosigner reshare` on another cosigner")
         }

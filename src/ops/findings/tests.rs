@@ -340,7 +340,11 @@ fn raw_bytes_that_an_inactive_key_refuses_name_no_setting() {
 #[test]
 fn an_rpc_is_silent_when_it_has_told_none_of_the_members_that_have_it() {
     let rpc = |silent: Option<&str>| {
-        Some(RpcStatus { url: "http://n:1".into(), turn: 0, silent: silent.map(str::to_owned) })
+        Some(RpcStatus {
+            url: "http://n:1".into(),
+            silent: silent.map(str::to_owned),
+            ..RpcStatus::default()
+        })
     };
     let with = |second| {
         move |all: &mut Vec<Status>| {

@@ -19,7 +19,7 @@ const CHAIN: Labels = &["chain_id"];
 
 const ROLES: [&str; 4] = ["single", "leader", "follower", "candidate"];
 
-pub(super) static TABLE: LazyLock<[Metric; 46]> = LazyLock::new(|| {
+pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
     [
         metric(
             "cosigner_build_info",
@@ -87,6 +87,18 @@ pub(super) static TABLE: LazyLock<[Metric; 46]> = LazyLock::new(|| {
             "cosigner_compared_height",
             "Last height whose block a member has compared; absent without rpc",
             |chain| chain.compared_height,
+        ),
+        of_chain(
+            "cosigner_foreign_vote_height",
+            "Height of a vote of this key that the cluster did not make; 0 unless the key is suspended or such a vote was found lately",
+            |chain| {
+                let check = &chain.chain_check;
+                chain
+                    .suspended_height
+                    .or(check.foreign_height)
+                    .or(check.evidence_height)
+                    .or(Some(0))
+            },
         ),
         of_requests(
             "cosigner_missed_prevotes",

@@ -40,6 +40,8 @@ fn status(chain: &str, validator: &str) -> Status {
             state_failed: false,
             settings: BTreeMap::new(),
             rpc: None,
+            chain_check: crate::ops::ChainCheckStatus::default(),
+            suspended_height: None,
             compared_height: None,
             watermark: Some(WatermarkStatus { height: 9_007_199_254_740_993, round: 2, step: 3 }),
             key_state: None,

@@ -295,6 +295,7 @@ function chain(id) {
 
 function stateInWords(state, ceiling) {
   if (state === "handed_over") return "handed over";
+  if (state === "suspended") return "suspended";
   return ceiling === null ? "active" : `active up to height ${ceiling}`;
 }
 

@@ -31,11 +31,13 @@ pub enum NotReady {
     NoKey,
     /// This member's share of a chain does not fit those of the others.
     FormerShare,
+    /// The chain has a vote that the cosigners did not make.
+    KeySuspended,
 }
 
 impl NotReady {
     /// All reasons, in the order of the answer.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 11] = [
         Self::NoQuorum,
         Self::BelowThreshold,
         Self::KeyUnavailable,
@@ -46,6 +48,7 @@ impl NotReady {
         Self::ValidatorMismatch,
         Self::NoKey,
         Self::FormerShare,
+        Self::KeySuspended,
     ];
 
     /// Its word in `/readyz`.
@@ -61,6 +64,7 @@ impl NotReady {
             Self::ValidatorMismatch => "validator_mismatch",
             Self::NoKey => "no_key",
             Self::FormerShare => "former_share",
+            Self::KeySuspended => "key_suspended",
         }
     }
 
@@ -97,6 +101,8 @@ impl NotReady {
         match self {
             Self::KeyUnavailable => chain.key_fault.is_some(),
             Self::StateFailed => chain.state_failed,
+            Self::KeySuspended => chain.suspended_height.is_some(),
+            Self::CeilingReached if chain.suspended_height.is_some() => false,
             // At most later rounds of that height are still signed.
             Self::CeilingReached => {
                 let height = chain.watermark.map(|mark| mark.height);
@@ -116,6 +122,9 @@ impl ChainStatus {
     /// The state of the key. A status does not tell a key that was left out from one that was
     /// handed over.
     pub fn state(&self) -> KeyState {
+        if let Some(height) = self.suspended_height.and_then(|height| Height::new(height).ok()) {
+            return KeyState::Suspended(height);
+        }
         // Earlier releases report an inactive key only as a ceiling of 1.
         let is_active = match &self.key_state {
             Some(code) => code == KeyState::Active.code(),

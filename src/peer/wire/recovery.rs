@@ -172,6 +172,7 @@ fn encode_watermark(known: KnownWatermark) -> pb::KnownWatermark {
         idle: known.is_idle,
         ceiling_epoch: known.epochs.ceiling.0,
         handover_epoch: known.epochs.handover.0,
+        suspended_at: known.suspended_at.map_or(0, Height::get),
         mark,
     }
 }
@@ -200,7 +201,19 @@ fn decode_watermark(known: pb::KnownWatermark) -> Result<KnownWatermark, WireErr
     let epochs =
         Epochs { ceiling: Epoch(known.ceiling_epoch), handover: Epoch(known.handover_epoch) };
     let key = key(&known.key)?;
-    Ok(KnownWatermark { chain, key, mark, ceiling, elsewhere, epochs, lowest, is_idle })
+    let suspended_at =
+        (known.suspended_at != 0).then(|| Height::new(known.suspended_at)).transpose()?;
+    Ok(KnownWatermark {
+        chain,
+        key,
+        mark,
+        ceiling,
+        elsewhere,
+        suspended_at,
+        epochs,
+        lowest,
+        is_idle,
+    })
 }
 
 pub(super) fn encode_standing(standing: &Standing) -> Result<pb::Standing, WireError> {

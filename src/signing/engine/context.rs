@@ -31,6 +31,9 @@ const HANDED_OVER_ONLY_HERE: &str = "it counts the chain as another signer's, an
      those, too. If its other signer has stopped for good, run `cosigner approve` on this member, or `cosigner begin --state-height H` \
      with a height that the chain has not reached";
 
+const SUSPENDED_ONLY_HERE: &str =
+    "its key is suspended, and that of other members is not: run `cosigner resume`";
+
 /// One node as every part of its engine sees it.
 pub(crate) struct Context {
     pub(crate) me: MemberId,
@@ -299,9 +302,9 @@ impl Context {
         let is_over = self.participant.is_over(chain);
         let why = if is_over && self.is_whole(chain) { FORMER_KEY } else { FORMER_SHARE };
         let former = (is_over || self.coordinator.has_former_shares(chain)).then_some(why);
-        former
-            .or(self.is_handed_over_only_here(chain).then_some(HANDED_OVER_ONLY_HERE))
-            .map(str::to_owned)
+        let is_suspended = self.participant.record(chain).and_then(Record::suspended_at).is_some();
+        let inactive = if is_suspended { SUSPENDED_ONLY_HERE } else { HANDED_OVER_ONLY_HERE };
+        former.or(self.is_handed_over_only_here(chain).then_some(inactive)).map(str::to_owned)
     }
 
     /// The same for any member that is up, as far as is known here.

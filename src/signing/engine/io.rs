@@ -17,6 +17,7 @@ use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Signature
 use crate::watermark::{Mark, Record, Told, Transition, Watermarked};
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::Starting;
+use cosigner_core::provenance::ForeignVote;
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
 use cosigner_core::state_current::Start;
 
@@ -148,6 +149,10 @@ pub enum Input {
     Raise(ChainId, Mark),
     /// Others sign for a chain that this member has left out, and have these records.
     Follow(ChainId, Vec<Told>),
+    /// The chain has a vote that a threshold of cosigners deny.
+    Suspend(ChainId, Box<ForeignVote>),
+    /// An operator says that the other signer has stopped, and has signed nothing above this height.
+    Resume(ChainId, Height),
     /// This member holds this of a chain that the process does not serve, and its file has this record.
     Unserved(UnservedKey, Option<Record>),
     /// A validator of this node requests something that the settings rule out, or has stopped doing

@@ -32,7 +32,7 @@ pub(super) enum Damage {
     /// Nothing can be read.
     Unread,
     /// One slot can be read, and the other one may have been higher.
-    Half(Record),
+    Half(Box<Record>),
 }
 
 impl Disk {
@@ -84,7 +84,7 @@ impl Process {
         let (record, receipt) = match &disk.damage {
             None => (Some(record), Some(receipt)),
             Some(Damage::Unread) => (None, None),
-            Some(Damage::Half(best)) => (Some(best.clone()), None),
+            Some(Damage::Half(best)) => (Some(*best.clone()), None),
         };
         let height_jump = JumpLimit::default();
         let starting = Starting { key: Arc::clone(&key), record, receipt, height_jump };

@@ -172,8 +172,8 @@ fn a_file_that_cannot_be_read_is_made_whole_from_what_the_others_know() {
     for (is_signed, damage) in [
         (false, Damage::Unread),
         (true, Damage::Unread),
-        (true, Damage::Half(Record::at_mark(Mark::signed(prevote(4, 1, 6)), WALL))),
-        (true, Damage::Half(Record::at_mark(Mark::signed(prevote(5, 1, 6)), WALL))),
+        (true, Damage::Half(Box::new(Record::at_mark(Mark::signed(prevote(4, 1, 6)), WALL)))),
+        (true, Damage::Half(Box::new(Record::at_mark(Mark::signed(prevote(5, 1, 6)), WALL)))),
     ] {
         let mut cluster = Cluster::of_leaders(2, 3);
         let [x, b, y] = members();

@@ -4,6 +4,7 @@
 mod another_signer;
 mod approval;
 mod begin;
+mod chain_check;
 mod clusters;
 mod epochs;
 mod fence;
@@ -28,6 +29,7 @@ use std::time::Instant;
 
 use another_signer::AnotherSigner;
 use begin::Begin;
+use chain_check::ChainCheck;
 use clusters::{Cluster, Part, clusters};
 use guards::{Expected, Guard, guards};
 use properties::NOT_STUCK;
@@ -49,6 +51,7 @@ Usage: scripts/model COMMAND [OPTIONS]
   begin         a key waits until its old signer has stopped; then without one condition after the other
   removal       a chain is taken out while machines reboot and are restored; then without each condition
   epochs        a handover or a ceiling is lifted on only some cosigners; then without each condition
+  chain-check   the cosigners are asked about their own votes; then without each condition
 
   --only TEXT   those with TEXT in their name, such as '3-of-4', 'NoTag'
   --seconds N   for each search. If absent: no limit for `check`, 60 for `mutations`, 120 for `deep`, else 240
@@ -64,7 +67,8 @@ No cluster may reach a state in which
 In `handover` each member that stays has to find enough signers, too; in `signer` nothing may be signed that the
 other one may sign; in `approval` no member may deal for what its operator does not want; in `begin` no height may
 be signed by both the old signer and the cluster, and enough approvals have to let the cluster sign; in `removal`
-and `epochs` nothing may be signed beside the other signer, and reboots alone may not stop the chain.
+and `epochs` nothing may be signed beside the other signer, and reboots alone may not stop the chain; in `chain-check`
+no own vote may be judged foreign, and one above all watermarks must be.
 Exits with 1 if that is not so, if a search could not finish, but for `deep`, or if a missing condition was not missed.
 conditions.toml says what keeps each condition in the code.
 
@@ -142,6 +146,7 @@ fn main() -> ExitCode {
                 Begin::check(options);
                 Removal::check(options);
                 epochs::Limits::check(options);
+                ChainCheck::check(options);
             }))
         }
         "deep" => check(&arguments, Part::Deep),
@@ -152,6 +157,7 @@ fn main() -> ExitCode {
         "begin" => small(&arguments, Begin::run),
         "removal" => small(&arguments, Removal::run),
         "epochs" => small(&arguments, epochs::Limits::run),
+        "chain-check" => small(&arguments, ChainCheck::run),
         other => {
             eprintln!("unknown command {other}\n\n{HELP}");
             return ExitCode::from(2);
@@ -168,6 +174,7 @@ fn main() -> ExitCode {
         list::is_complete("begin", Begin::conditions()),
         list::is_complete("removal", Removal::conditions()),
         list::is_complete("epochs", epochs::Limits::conditions()),
+        list::is_complete("chain-check", ChainCheck::conditions()),
     ];
     let held = is_right && count > 0 && !are_listed.contains(&false);
     if held { ExitCode::SUCCESS } else { ExitCode::FAILURE }

@@ -351,10 +351,11 @@ fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
     wait_compared(&cluster, 5);
     // What is left to ask is far behind.
     chain.lock().unwrap().letters = "c".to_owned();
-    let (code, said) = run(cluster.home(1), &["begin", "--state-file", "-"], &state_at(4));
+    let unchecked = ["begin", "--state-file", "-", "--skip-chain-check"];
+    let (code, said) = run(cluster.home(1), &unchecked, &state_at(4));
     assert!(code == 2 && said.contains("a vote of this validator in block 5"), "{said}");
     let (home, prevote) = (cluster.home(1).to_owned(), r#"{"height":"5","round":0,"step":2}"#);
-    assert_eq!(run(&home, &["begin", "--state-file", "-"], prevote).0, 2);
+    assert_eq!(run(&home, &unchecked, prevote).0, 2);
 
     cluster.terminate(1);
     for args in
@@ -365,7 +366,7 @@ fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
     }
     cluster.start(1);
     wait_proven(&cluster, 1);
-    assert_eq!(run(&home, &["begin", "--state-file", "-"], &state_at(7)).0, 0);
+    assert_eq!(run(&home, &unchecked, &state_at(7)).0, 0);
 }
 
 #[test]

@@ -79,6 +79,8 @@ impl Machines {
             made.ops.insert(machine, SocketAddr::from(([127, 0, 0, 1], ports::free())));
             made.stands_for(&format!("{machine}:2222"), &format!("127.0.0.1:{}", ports::free()));
         }
+        // The node with the RPC is down. `chain_check/` has the tests with one that answers.
+        made.stands_for("10.0.0.2:26657", &format!("127.0.0.1:{}", ports::free()));
         made
     }
 

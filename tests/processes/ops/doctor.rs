@@ -184,9 +184,11 @@ fn the_exit_code_is_that_of_a_start_that_would_be_refused() {
     found.says("home", &["problem listen_on"]);
     assert_eq!(found.code, 2);
 
-    let done = command().args(["doctor", "--rpc", "https://127.0.0.1:1"]).output().unwrap();
+    let done =
+        command().args(["doctor", "--rpc", "ftp://user:s3cret@127.0.0.1:1"]).output().unwrap();
     assert_eq!(done.status.code(), Some(2));
-    assert!(String::from_utf8_lossy(&done.stderr).contains("write http://host:port"));
+    let said = String::from_utf8_lossy(&done.stderr);
+    assert!(said.contains("write http://host:port") && !said.contains("s3cret"), "{said}");
 }
 
 #[test]

@@ -197,7 +197,7 @@ impl WatermarkFile {
     ) -> Result<(), FileError> {
         let record = transition.record();
         match transition.lifts {
-            Lifts::CeilingAndWatermark => Self::reset(dir, chain, key, record.at()),
+            Lifts::CeilingAndWatermark => Self::reset_to(dir, chain, key, record),
             Lifts::Nothing | Lifts::Ceiling => Self::raise(dir, chain, key, record, after),
         }
     }

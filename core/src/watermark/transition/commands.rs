@@ -85,7 +85,7 @@ pub(super) fn reset(own: Option<&Record>, now: UnixMillis) -> Result<Record, Ref
     if own.map(Record::state) == Some(KeyState::Staged) {
         return Err(Refusal::Staged);
     }
-    Ok(Record::never_signed(now))
+    Ok(Record::never_signed(now).with_reset_at(Some(now)))
 }
 
 /// One record raises the watermark and activates the key, so no crash can separate the two (I2).

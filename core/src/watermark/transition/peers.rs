@@ -1,6 +1,6 @@
 //! Events that bring the records of other cosigners (I8). Only [`follow`] activates a key.
 
-use super::{Refusal, Reports};
+use super::{Refusal, Reports, suspension};
 use crate::types::UnixMillis;
 use crate::watermark::merge::{merge, merge_records};
 use crate::watermark::rule::{Elsewhere, Record};
@@ -17,7 +17,7 @@ pub(super) fn learn(own: Option<&Record>, reports: Reports<'_>, now: UnixMillis)
 
     // A report may be outdated, or come from a disk that was rolled back.
     let elsewhere = record.elsewhere().or(own.and_then(Record::elsewhere));
-    record.with_elsewhere(elsewhere)
+    record.with_elsewhere(elsewhere).noting_suspension(suspension::reported(own, reports))
 }
 
 pub(super) fn learn_unserved(
@@ -56,6 +56,10 @@ pub(super) fn follow(
 ) -> Result<Record, Refusal> {
     if own.state().is_active() {
         return Err(Refusal::AlreadyActive);
+    }
+    // Peers that are still active may be about to reach the same verdict.
+    if own.suspended_at().is_some() {
+        return Err(Refusal::Inactive);
     }
 
     let record = merged(Some(own), reports, now);

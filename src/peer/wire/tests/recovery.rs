@@ -88,6 +88,7 @@ fn every_watermark() -> Vec<KnownWatermark> {
             mark,
             ceiling: None,
             elsewhere: None,
+            suspended_at: Height::new(9).ok(),
             epochs: Epochs { ceiling: Epoch(7), handover: Epoch(8) },
             lowest: 0,
         })
@@ -112,6 +113,7 @@ fn longest_watermark() -> KnownWatermark {
         mark: Some(Mark::signed(fields)),
         ceiling: None,
         elsewhere: None,
+        suspended_at: Height::new(i64::MAX).ok(),
         epochs: Epochs { ceiling: Epoch(u64::MAX), handover: Epoch(u64::MAX) },
         lowest: 0,
     }

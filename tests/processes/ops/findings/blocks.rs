@@ -17,6 +17,13 @@ fn begin() -> (Day, Arc<Mutex<Chain>>) {
     }
     let day = day.started();
     wait_compared(&day, 1);
+    let is_checked = |id| day.cluster.status(id)["chains"][0]["chain_check"]["is_checked"] == true;
+    wait::until(
+        TIMEOUT,
+        || "the first look".into(),
+        || day.cluster.ids().into_iter().all(is_checked),
+    );
+    chain.lock().unwrap().commits_asked.clear();
     (day, chain)
 }
 

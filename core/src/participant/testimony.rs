@@ -1,0 +1,54 @@
+//! A cosigner's part in the chain check: what it says about a vote, and suspending and resuming its key.
+
+use super::Participant;
+use crate::provenance::{Claim, ForeignVote, Statement, Testimony};
+use crate::types::{ChainId, Height, UnixMillis};
+use crate::watermark::{Event, Transition, transition};
+
+impl Participant {
+    /// What this cosigner says about a claim. Returns `None` if it does not serve the chain.
+    pub fn testify(&self, chain: &ChainId, claim: &Claim) -> Option<Statement> {
+        let state = self.chains.get(chain)?;
+        // A disk that may have been rolled back does not know what its cosigner has agreed to (I8).
+        let can_tell = self.state_current.is_some() && !state.is_over(&state.key);
+        let testimony = match can_tell {
+            true => state.agreements.testify(&state.record, claim),
+            false => Testimony::Unknown,
+        };
+        Some(Statement { testimony, setup: state.key.setup.0, threshold: state.key.threshold.t() })
+    }
+
+    /// Suspends an active key. Returns the record to write.
+    pub fn suspend(
+        &mut self,
+        chain: &ChainId,
+        foreign: &ForeignVote,
+        now: UnixMillis,
+    ) -> Option<Transition> {
+        // A state recovery counts the writes of its own.
+        self.state_current.as_ref()?;
+        let state = self.chains.get_mut(chain)?;
+
+        // The key may have been resumed above the vote while the others were being asked.
+        let vote = foreign.vote();
+        if state.agreements.testify(&state.record, &vote.claim()) != Testimony::Denied {
+            return None;
+        }
+        let next = transition(Some(&state.record), Event::Suspend(vote.fields()), now).ok()?;
+        state.record = next.record().clone();
+        Some(next)
+    }
+
+    /// Lets a suspended key sign above a height. Returns the record to write.
+    pub fn resume(
+        &mut self,
+        chain: &ChainId,
+        above: Height,
+        now: UnixMillis,
+    ) -> Option<Transition> {
+        // Another member may ask for this, and must not be able to stop the key permanently.
+        let state = self.chains.get(chain)?;
+        state.record.allows_rise_to(above, now, state.height_jump).then_some(())?;
+        self.activate(chain, Event::Resume(above), now)
+    }
+}

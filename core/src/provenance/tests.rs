@@ -1,0 +1,129 @@
+use ed25519_dalek::{Signer as _, SigningKey};
+
+use super::Testimony::{Agreed, Covered, Denied, Unknown};
+use super::*;
+use crate::privval::{Vote, VoteKind};
+use crate::types::{Algorithm, Height, PublicKey, Round, Timestamp, UnixMillis};
+use crate::watermark::{Event, Mark, transition};
+
+const SECONDS: i64 = 1_800_000_000;
+const NOW: UnixMillis = UnixMillis(1_800_000_000_000);
+
+fn height(height: i64) -> Height {
+    Height::new(height).unwrap()
+}
+
+/// A nil precommit, `later` seconds after [`NOW`].
+fn vote(at: i64, later: i64) -> Fields {
+    Fields::Vote(Vote {
+        kind: VoteKind::Precommit,
+        height: height(at),
+        round: Round::new(0).unwrap(),
+        block_id: None,
+        timestamp: Timestamp::new(SECONDS + later, 0).unwrap(),
+    })
+}
+
+fn claim(at: i64, later: i64) -> Claim {
+    Claim::Vote(vote(at, later), VoteEncoding::default())
+}
+
+fn record(at: i64) -> Record {
+    Record::at_mark(Mark::signed(vote(at, 0)), NOW)
+}
+
+fn after(record: &Record, event: Event<'_>) -> Record {
+    transition(Some(record), event, NOW).unwrap().record().clone()
+}
+
+#[test]
+fn a_cosigner_denies_only_votes_above_its_start_that_it_never_agreed_to() {
+    let mut memory = Agreements::above(record(5).hrs());
+    [vote(6, 0), vote(6, 1), vote(8, 0)].iter().for_each(|vote| memory.add(vote));
+
+    let claims = [claim(5, 9), claim(6, 0), claim(6, 1), claim(6, 2), claim(7, 0), claim(9, 0)];
+    let said = claims.map(|claim| memory.testify(&record(8), &claim));
+    assert_eq!(said, [Covered, Agreed, Agreed, Denied, Denied, Denied]);
+}
+
+#[test]
+fn a_vote_that_has_left_the_memory_is_not_denied() {
+    let mut memory = Agreements::above(None);
+    let last = i64::try_from(MAX_AGREEMENTS).unwrap() + 2;
+    (1..=last).for_each(|at| memory.add(&vote(at, 0)));
+
+    let said = [claim(2, 0), claim(3, 0), claim(3, 1)].map(|it| memory.testify(&record(last), &it));
+    assert_eq!(said, [Covered, Agreed, Denied]);
+}
+
+#[test]
+fn a_timestamp_that_is_not_signed_is_not_compared() {
+    let mut memory = Agreements::above(None);
+    memory.add(&vote(6, 1));
+    let encoding = VoteEncoding::NoTimestamp;
+    let seen = Claim::Vote(encoding.signed_fields(&vote(6, 2)), encoding);
+    assert_eq!(memory.testify(&record(6), &seen), Agreed);
+}
+
+#[test]
+fn votes_that_another_signer_is_meant_to_make_are_not_denied() {
+    let limited = after(&record(5), Event::SetCeiling(Some(height(7))));
+    for (record, expected) in [
+        (Record::before_begin(NOW), [Covered, Covered]),
+        (after(&record(5), Event::HandOver), [Covered, Covered]),
+        (after(&record(5), Event::LeaveOut), [Covered, Covered]),
+        (after(&limited, Event::Suspend(&vote(6, 0))), [Denied, Covered]),
+        (limited, [Denied, Covered]),
+    ] {
+        let memory = Agreements::above(None);
+        let said = [claim(7, 0), claim(8, 0)].map(|claim| memory.testify(&record, &claim));
+        assert_eq!(said, expected, "{record:?}");
+    }
+}
+
+#[test]
+fn votes_of_the_chain_before_a_reset_are_not_denied() {
+    let (reset, memory) = (after(&record(900), Event::Reset), Agreements::above(None));
+    let said = [-5, 60, 61].map(|later| memory.testify(&reset, &claim(900, later)));
+    assert_eq!(said, [Covered, Covered, Denied]);
+}
+
+#[test]
+fn a_step_without_content_is_denied_only_above_the_watermark() {
+    let memory = Agreements::above(None);
+    let said = [5, 6].map(|at| memory.testify(&record(5), &Claim::Step(vote(at, 0).hrs())));
+    assert_eq!(said, [Covered, Denied]);
+}
+
+#[test]
+fn a_vote_is_foreign_only_if_a_threshold_with_the_same_shares_deny_it() {
+    let says = |testimony, setup| Statement { testimony, setup: [setup; 32], threshold: 3 };
+    let judged = |own, others: &[(Testimony, u8)]| {
+        let others = (2..)
+            .zip(others)
+            .map(|(id, &(testimony, setup))| (MemberId::new(id).unwrap(), says(testimony, setup)));
+        judge(says(own, 1), &others.collect())
+    };
+
+    assert_eq!(judged(Denied, &[(Denied, 1), (Denied, 1), (Agreed, 1)]), Provenance::Foreign);
+    assert_eq!(judged(Unknown, &[(Denied, 1); 3]), Provenance::Foreign);
+    assert_eq!(judged(Denied, &[(Denied, 1), (Covered, 1)]), Provenance::Explained);
+    assert_eq!(judged(Denied, &[(Denied, 1), (Unknown, 1)]), Provenance::Undecided);
+    assert_eq!(judged(Denied, &[(Denied, 1), (Denied, 2)]), Provenance::Undecided);
+}
+
+#[test]
+fn only_a_signature_of_this_key_for_this_chain_is_proof() {
+    let key = SigningKey::from_bytes(&[7; 32]);
+    let verifier = Verifier::new(&PublicKey::ed25519(key.verifying_key().to_bytes())).unwrap();
+    let (encoding, chain) = (VoteEncoding::default(), ChainId::new("c").unwrap());
+    let signed = key.sign(&encoding.sign_bytes(&chain, &vote(5, 0)));
+    let signature = Signature::new(Algorithm::Ed25519, signed.to_bytes());
+    let verify = |chain: &str, fields| {
+        let chain = ChainId::new(chain).unwrap();
+        SignedVote::verify(&chain, &verifier, encoding, &fields, &signature)
+    };
+
+    assert_eq!(verify("c", vote(5, 0)).unwrap().claim(), claim(5, 0));
+    assert_eq!([verify("d", vote(5, 0)), verify("c", vote(5, 1))], [None, None]);
+}

@@ -1,0 +1,146 @@
+//! `resume`.
+
+use super::address::chain_id;
+use super::begin::chosen_key;
+use super::rpc::{Chain, UrlParser, check_near, check_unreached, run_requests, warn_if_stuck};
+use super::running::ask;
+use super::state::height;
+use super::{Failure, note, print};
+use crate::home::Home;
+use crate::node::{ControlReply, ControlRequest, KeyReport, KeyReports, ResumeRequest};
+use crate::rpc::{RpcError, RpcUrl, most_current};
+use crate::types::{ChainId, Height, MemberId, name_members};
+
+/// Let a suspended key sign again, after the other signer has stopped
+///
+/// A key is suspended when the chain has a vote of it that the cosigners have no record of: another signer is using the key, or the
+/// cosigners' state was restored. Stop the other signer permanently, and then run this on one running cosigner. It waits until five new
+/// blocks in a row have no vote of the validator, and resumes the key on all cosigners above the open height.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner resume --home /var/lib/cosigner
+  cosigner resume --chain-id cosmoshub-4 --height 21000010
+
+Exit codes: 0 the key signs again; 1 the cosigner or the RPC does not answer, or too few cosigners have resumed; 2 the key is not
+suspended; 3 the chain contradicts --height.")]
+pub(super) struct Args {
+    /// The chain; may be left out if the home has only one
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// Do not wait for new blocks, as in a chain halt: sign nothing at or below this height, which has no block yet. Not if the chain needs your vote for that block
+    #[arg(long, value_name = "H", value_parser = height)]
+    height: Option<Height>,
+    /// The RPC of a node of the chain; may be repeated [default: `rpc` in cosigner.toml]
+    #[arg(long, value_name = "URL", value_parser = UrlParser)]
+    rpc: Vec<RpcUrl>,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    let before = request(home, &chain, None)?;
+    let Some(suspended_at) = before.holders.iter().filter_map(|(_, it)| (*it)?.suspended_at).max()
+    else {
+        return Err(Failure::usage(format!(
+            "chain {chain} is not suspended on any cosigner that answers; see `cosigner status`. Where it is handed over, \
+             `cosigner begin --from-chain` takes it back"
+        )));
+    };
+    if let Some(height) = args.height.filter(|height| height.get() <= suspended_at) {
+        return Err(Failure::refused(format!(
+            "--height {height}: block {suspended_at} already exists, and has the foreign vote. Give a height that has no block \
+             yet. Nothing was changed"
+        )));
+    }
+
+    let above =
+        match (signed_by_others(&before), args.height, Chain::find(home, &chain, &key, &args.rpc)?)
+        {
+            (Some(signed), None, _) => signed,
+            (_, Some(height), Some(rpc)) => run_requests(check_height(&rpc, height))?,
+            (_, Some(height), None) => height.get(),
+            (None, None, Some(rpc)) => run_requests(rpc.wait_until_unused())?.get(),
+            (None, None, None) => {
+                return Err(Failure::usage(
+                    "this cosigner has no `rpc` for the chain: give --rpc URL",
+                ));
+            }
+        };
+    report(&chain, above, &request(home, &chain, Some(above))?)
+}
+
+fn request(home: &Home, chain: &ChainId, above: Option<i64>) -> Result<KeyReports, Failure> {
+    match ask(home, &ControlRequest::Resume(ResumeRequest { chain: chain.clone(), above }))? {
+        ControlReply::Keys(reports) => Ok(reports),
+        other => Err(Failure::failed(format!("the cosigner gives another answer: {other:?}"))),
+    }
+}
+
+fn members(reports: &KeyReports, is_meant: impl Fn(Option<KeyReport>) -> bool) -> Vec<MemberId> {
+    reports
+        .holders
+        .iter()
+        .filter(|(_, report)| is_meant(*report))
+        .map(|(member, _)| *member)
+        .collect()
+}
+
+/// The highest watermark, if a threshold of cosigners are active. New blocks then have their votes.
+fn signed_by_others(reports: &KeyReports) -> Option<i64> {
+    let active = reports.holders.iter().filter_map(|(_, report)| report.filter(|it| it.is_active));
+    let are_enough = active.clone().count() >= reports.threshold.into();
+    active.filter_map(|report| report.height).max().filter(|_| are_enough)
+}
+
+/// A silent RPC is no reason to refuse, because nodes are often down during a halt.
+async fn check_height(rpc: &Chain, height: Height) -> Result<i64, Failure> {
+    let statuses = rpc.reader.ask_nodes(|node| async { node.status }).await;
+    match statuses.and_then(|all| most_current(all, |status| status.latest, |_| true)) {
+        Ok(status) => {
+            warn_if_stuck(&status);
+            check_unreached("--height", height, &status)?;
+            check_near(
+                height,
+                &status,
+                "stop the cosigners and run `cosigner state raise` on each",
+            )?;
+        }
+        Err(RpcError::Silent(why)) if !rpc.is_named => {
+            note(format_args!("WARNING: not compared with the chain: {}: {why}", rpc.urls));
+        }
+        Err(why) => return Err(rpc.failure(why)),
+    }
+    Ok(height.get())
+}
+
+fn report(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure> {
+    let lists = [
+        (
+            members(after, |it| it.is_none()),
+            "no answer from",
+            "run this again when all are running and serve the chain",
+        ),
+        (
+            members(after, |it| it.is_some_and(|it| it.suspended_at.is_some())),
+            "still suspended on",
+            "the height is further ahead than `height_jump` allows",
+        ),
+        (
+            members(after, |it| it.is_some_and(|it| !it.is_active && it.suspended_at.is_none())),
+            "not active yet on",
+            "they follow a threshold of active cosigners. If there are too few, run `cosigner begin --from-chain`",
+        ),
+    ];
+    for (members, what, remedy) in lists.iter().filter(|(members, ..)| !members.is_empty()) {
+        note(format_args!("WARNING: {what} {}: {remedy}", name_members(members)));
+    }
+
+    let active = members(after, |report| report.is_some_and(|it| it.is_active)).len();
+    if active < after.threshold.into() {
+        return Err(Failure::failed(format!(
+            "chain {chain} is active on {active} cosigners, and {} are needed",
+            after.threshold
+        )));
+    }
+    print(&format!("chain {chain} is resumed: heights above {above} are signed\n"))
+}

@@ -1,0 +1,250 @@
+//! The look at the chain before the first signature of a process, or of a key that was activated.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::pin::pin;
+use std::time::{Duration, UNIX_EPOCH};
+
+use cosigner_core::provenance::{Provenance, SignedVote, precedes_reset};
+use futures_util::StreamExt as _;
+use tokio::time::sleep;
+use tracing::{error, info, warn};
+
+use super::inquiry::{CheckCall, CheckReply};
+use super::{ChainChecker, WatchedChain};
+use crate::config::ChainCheck;
+use crate::rpc::{ChainReader, Node, RpcError, most_current};
+use crate::types::{Height, Hrs, UnixMillis};
+use crate::watermark::{Record, is_floor};
+
+/// How long the first request waits for an RPC.
+const START_TIMEOUT: Duration = Duration::from_secs(2);
+
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the cosigner asks its own engine, or peers that could not tell yet.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often one look asks such peers, before the next one reads the chain again.
+const MAX_INQUIRIES: usize = 20;
+
+/// The newest blocks are searched, and the first ones above the watermark: a stale state is followed
+/// by the votes that it has lost.
+const RECENT_BLOCKS: i64 = 16;
+const BLOCKS_ABOVE_WATERMARK: i64 = 2;
+
+#[derive(Debug, thiserror::Error)]
+enum Unchecked {
+    #[error(transparent)]
+    Rpc(#[from] RpcError),
+    #[error(
+        "the chain has a vote above this cosigner's watermark, and too few cosigners can tell whose it is"
+    )]
+    Undecided,
+}
+
+impl ChainChecker {
+    pub(super) async fn first_look(&self, chain: &WatchedChain, reader: &ChainReader) {
+        if chain.mode == ChainCheck::Off {
+            return;
+        }
+        // While the key is inactive, the votes of another signer prove nothing.
+        let record = loop {
+            let Some((_, own)) = self.snapshot(&chain.id).await else { return };
+            match own.record.filter(|record| record.state().is_active()) {
+                Some(record) => break record,
+                None => sleep(POLL_INTERVAL).await,
+            }
+        };
+
+        tokio::select! {
+            () = self.look_until_checked(chain, reader, &record) => {}
+            held = self.wait_for_voucher(chain) => held.into_iter().for_each(|height| hold(chain, height)),
+            never = self.open_after_timeout(chain) => match never {},
+        }
+        info!(chain = %chain.id, "the chain was checked for another signer");
+        chain.gate.open_checked();
+    }
+
+    async fn look_until_checked(
+        &self,
+        chain: &WatchedChain,
+        reader: &ChainReader,
+        record: &Record,
+    ) {
+        let look =
+            |node: Node| async move { (node.status.latest, self.look(chain, &node, record).await) };
+        loop {
+            let was_requested = chain.gate.is_requested();
+            let looks = reader.ask_nodes(look).await.map_err(Unchecked::from);
+            let error = match looks.and_then(conclude) {
+                Ok(()) => return,
+                // The node would show the open height only after it has got its signature.
+                Err(Unchecked::Rpc(why @ RpcError::Busy)) if chain.gate.is_requested() => {
+                    return warn!(chain = %chain.id, %why, "the chain check cannot see the open height");
+                }
+                Err(error) => error,
+            };
+            chain.found().unchecked = Some(format!("{}: {error}", chain.urls));
+
+            // A node serves its RPC before it asks for a vote, so waiting longer would not help.
+            if was_requested && !matches!(error, Unchecked::Undecided) && self.can_sign(chain).await
+            {
+                open_unchecked(chain);
+            }
+            tokio::select! {
+                () = sleep(RETRY_INTERVAL) => {}
+                () = chain.gate.first_request(), if !was_requested => {}
+            }
+        }
+    }
+
+    /// Opens the gate soon after a request could have been signed. Until then, waiting costs nothing.
+    async fn open_after_timeout(&self, chain: &WatchedChain) -> Infallible {
+        chain.gate.first_request().await;
+        while !self.can_sign(chain).await {
+            sleep(POLL_INTERVAL).await;
+        }
+        sleep(START_TIMEOUT).await;
+        chain
+            .found()
+            .unchecked
+            .get_or_insert_with(|| "the RPC has not answered in time".to_owned());
+        open_unchecked(chain);
+        pending().await
+    }
+
+    /// Acts on whatever a node shows, even if the look is incomplete. `record` is that of the start.
+    async fn look(
+        &self,
+        chain: &WatchedChain,
+        node: &Node,
+        record: &Record,
+    ) -> Result<(), Unchecked> {
+        let watermark = self.snapshot(&chain.id).await.and_then(|(_, own)| own.watermark);
+        let in_block = latest_vote(chain, node, watermark).await;
+        let open = open_vote(chain, node, record);
+
+        for _ in 0..MAX_INQUIRIES {
+            let of_open = match open {
+                Ok(Some(hrs)) => Some((hrs.height, self.examine_step(chain, hrs).await)),
+                _ => None,
+            };
+            if let Some((height, Provenance::Foreign)) = of_open {
+                hold(chain, height);
+            }
+            let of_block = match &in_block {
+                Ok(Some(vote)) => self.examine(chain, vote).await,
+                _ => Provenance::Explained,
+            };
+
+            match (of_block, of_open) {
+                (Provenance::Foreign, _) => return Ok(()),
+                (Provenance::Undecided, _) | (_, Some((_, Provenance::Undecided))) => {}
+                _ => {
+                    // A node that lacks the block before our last vote cannot show a later one.
+                    let signed = record.hrs().filter(|hrs| !is_floor(*hrs));
+                    let reached = node.check_reached(signed.map_or(0, |hrs| hrs.height.get() - 1));
+                    return Ok(in_block.and(reached).and(open).map(drop)?);
+                }
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Err(Unchecked::Undecided)
+    }
+
+    /// Whether a threshold of holders are running with a proven disk.
+    async fn can_sign(&self, chain: &WatchedChain) -> bool {
+        let Some((engine, own)) = self.snapshot(&chain.id).await else { return false };
+        let is_proven = |member: &&_| match engine.reachable.get(member) {
+            Some(peer) => peer.state_current,
+            None => **member == self.me && engine.recovery.is_none(),
+        };
+        let proven = own.holders.iter().filter(is_proven).count();
+        own.threshold.is_some_and(|threshold| proven >= threshold.t().into())
+    }
+
+    /// Waits for a running cosigner that has checked the chain. Returns the height that it holds back.
+    async fn wait_for_voucher(&self, chain: &WatchedChain) -> Option<Height> {
+        loop {
+            let call = CheckCall::Vouch(chain.id.clone());
+            let mut replies = self.ask_holders(chain, &call).await;
+            while let Some((_, reply)) = replies.next().await {
+                if let Some(CheckReply::Vouched { held }) = reply {
+                    return held.and_then(|height| Height::new(height).ok());
+                }
+            }
+            let was_requested = chain.gate.is_requested();
+            tokio::select! {
+                () = sleep(RETRY_INTERVAL) => {}
+                () = chain.gate.first_request(), if !was_requested => {}
+            }
+        }
+    }
+}
+
+/// Adds up the looks at all nodes, each with the node's height.
+fn conclude(mut looks: Vec<(i64, Result<(), Unchecked>)>) -> Result<(), Unchecked> {
+    // No node without the vote outweighs one that shows it.
+    if looks.iter().any(|(_, look)| matches!(look, Err(Unchecked::Undecided))) {
+        return Err(Unchecked::Undecided);
+    }
+    // A busy node is the last resort, because it hides the open height.
+    let is_busy = |(_, look): &(i64, Result<(), Unchecked>)| {
+        matches!(look, Err(Unchecked::Rpc(RpcError::Busy)))
+    };
+    if !looks.iter().all(is_busy) {
+        looks.retain(|look| !is_busy(look));
+    }
+    most_current(looks, |(height, _)| *height, |(_, look)| look.is_ok())?.1
+}
+
+/// The validator's newest vote in the blocks that are searched.
+async fn latest_vote(
+    chain: &WatchedChain,
+    node: &Node,
+    watermark: Option<Hrs>,
+) -> Result<Option<SignedVote>, RpcError> {
+    let (status, signed) = (&node.status, watermark.map(|hrs| hrs.height.get()));
+    let lowest = signed.unwrap_or(1).max(status.earliest).max(1);
+    let first_recent = lowest.max(status.latest.saturating_sub(RECENT_BLOCKS - 1));
+    let last_lost = signed.map_or(0, |signed| signed.saturating_add(BLOCKS_ABOVE_WATERMARK));
+    let lost = lowest..=last_lost.min(first_recent - 1).min(status.latest);
+
+    let mut commits = pin!(node.reader.commits(lost.chain(first_recent..=status.latest).rev()));
+    while let Some((_, commit)) = commits.next().await {
+        if let Some(vote) = commit?.and_then(|commit| chain.verify(&commit.vote?)) {
+            return Ok(Some(vote));
+        }
+    }
+    Ok(None)
+}
+
+fn open_vote(chain: &WatchedChain, node: &Node, record: &Record) -> Result<Option<Hrs>, RpcError> {
+    let time = node.status.latest_time.and_then(|time| time.duration_since(UNIX_EPOCH).ok());
+    let time = UnixMillis(time.and_then(|time| time.as_millis().try_into().ok()).unwrap_or(0));
+    match &node.open_vote {
+        // The node may still be serving the previous chain.
+        _ if precedes_reset(record, time) => Ok(None),
+        Err(RpcError::Unsupported(why)) => {
+            warn!(chain = %chain.id, why, "the chain check cannot see the open height");
+            Ok(None)
+        }
+        open => open.clone(),
+    }
+}
+
+fn hold(chain: &WatchedChain, height: Height) {
+    error!(
+        chain = %chain.id, %height,
+        "the key has already voted at the open height, and these cosigners have no record of it"
+    );
+    if chain.mode.is_enforced() {
+        chain.gate.hold(height);
+    }
+}
+
+fn open_unchecked(chain: &WatchedChain) {
+    if chain.mode != ChainCheck::Required && chain.gate.open_unchecked() {
+        let why = chain.found().unchecked.clone();
+        warn!(chain = %chain.id, why, "signing without the chain check: another signer would not be noticed");
+    }
+}

@@ -1,0 +1,108 @@
+//! Holds a node's requests for votes back until the first look at the chain has ended.
+//!
+//! Requests for the public key pass, because the RPC is often that of the node, which starts only
+//! after it has the key.
+
+use std::time::Duration;
+
+use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::WatchedChain;
+use crate::node::event::Event;
+use crate::node::share_calls;
+use crate::signing::Verdict;
+use crate::types::Height;
+
+/// A node drops a signer that is silent for 5 s.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(super) struct Gate(watch::Sender<State>);
+
+#[derive(Clone, Copy, Default)]
+struct State {
+    is_open: bool,
+    /// A look has succeeded, here or on a cosigner that vouches for it.
+    is_checked: bool,
+    /// A node has asked for a signature while the gate was closed.
+    is_requested: bool,
+    /// The key has voted at this height, and the cosigners do not account for it.
+    held: Option<Height>,
+}
+
+impl Gate {
+    pub(super) fn new(is_closed: bool) -> Self {
+        Self(watch::Sender::new(State { is_open: !is_closed, ..State::default() }))
+    }
+
+    pub(super) fn open_checked(&self) {
+        self.0.send_modify(|state| *state = State { is_open: true, is_checked: true, ..*state });
+    }
+
+    pub(super) fn hold(&self, height: Height) {
+        self.0.send_modify(|state| state.held = state.held.max(Some(height)));
+    }
+
+    /// Returns whether it was closed.
+    pub(super) fn open_unchecked(&self) -> bool {
+        self.0.send_if_modified(|state| !std::mem::replace(&mut state.is_open, true))
+    }
+
+    pub(super) fn is_checked(&self) -> bool {
+        self.0.borrow().is_checked
+    }
+
+    pub(super) fn is_waiting(&self) -> bool {
+        !self.0.borrow().is_open
+    }
+
+    pub(super) fn is_requested(&self) -> bool {
+        self.0.borrow().is_requested
+    }
+
+    pub(super) fn held(&self) -> Option<Height> {
+        self.0.borrow().held
+    }
+
+    pub(super) async fn first_request(&self) {
+        // The sender is `self`, so the channel stays open.
+        let _ = self.0.subscribe().wait_for(|state| state.is_requested).await;
+    }
+
+    /// Returns whether the gate has opened in time.
+    async fn wait(&self) -> bool {
+        self.0.send_if_modified(|state| !std::mem::replace(&mut state.is_requested, true));
+        let mut state = self.0.subscribe();
+        timeout(REQUEST_TIMEOUT, state.wait_for(|state| state.is_open)).await.is_ok()
+    }
+}
+
+impl WatchedChain {
+    /// Lets a request for a vote or a proposal pass, or returns the answer for the node.
+    pub(in crate::node) async fn admit(
+        &self,
+        height: Height,
+        events: &UnboundedSender<Event>,
+    ) -> Result<(), Verdict> {
+        // The engine denies the requests of an inactive key, and says why.
+        if self.gate.is_waiting() && !self.is_inactive(events).await && !self.gate.wait().await {
+            let why = self.found().unchecked.clone().unwrap_or_else(|| "it is running".to_owned());
+            return Err(Verdict::NotNow(format!("the chain check has not succeeded yet: {why}")));
+        }
+        if self.gate.held() == Some(height) {
+            return Err(Verdict::GivenUp(format!(
+                "height {height} is held back: the key has already voted there, and these cosigners have \
+                 no record of it; see `cosigner status`"
+            )));
+        }
+        Ok(())
+    }
+
+    async fn is_inactive(&self, events: &UnboundedSender<Event>) -> bool {
+        let Ok(status) = share_calls::status(events).await else { return false };
+        let record = status.snapshot.chains.get(&self.id).and_then(|chain| chain.record.as_ref());
+        // An unproven cosigner passes requests on to others, whatever its own record says.
+        status.snapshot.recovery.is_none() && record.is_some_and(|it| !it.state().is_active())
+    }
+}

@@ -1,0 +1,107 @@
+//! What the chain check has found, and where it cannot protect.
+
+use super::Finding;
+use crate::ops::status::ChainStatus;
+use crate::ops::view::View;
+use crate::types::{MemberId, name_members};
+
+/// A larger backlog delays the count of missed votes noticeably.
+const MAX_BACKLOG_BLOCKS: u64 = 50;
+
+const FIND_THE_SIGNER: &str = "find the other signer of this key, and stop it permanently. If there is none, this state was restored";
+
+pub(super) fn findings(view: &View, chain: &str) -> Vec<Finding> {
+    let foreign = suspended(view, chain).or_else(|| foreign(view, chain));
+    let found = [foreign, evidence(view, chain), held(view, chain), backlog(view, chain)];
+    let unchecked = view.of_chain(chain).filter_map(|(member, status)| unchecked(member, status));
+    found.into_iter().flatten().chain(unchecked).map(|finding| finding.of_chain(chain)).collect()
+}
+
+/// The highest height that any cosigner reports.
+fn highest(view: &View, chain: &str, height: impl Fn(&ChainStatus) -> Option<i64>) -> Option<i64> {
+    view.of_chain(chain).filter_map(|(_, status)| height(status)).max()
+}
+
+fn suspended(view: &View, chain: &str) -> Option<Finding> {
+    let height = highest(view, chain, |status| status.suspended_height)?;
+    let members = view.of_chain(chain).filter(|(_, status)| status.suspended_height.is_some());
+    let members: Vec<MemberId> =
+        members.filter_map(|(id, _)| MemberId::new(id.into()).ok()).collect();
+
+    let place = match view.members.len() {
+        1 => String::new(),
+        _ => format!(" on {}", name_members(&members)),
+    };
+    let text = format!(
+        "chain {chain}: the key is suspended{place}, because block {height} has a vote of it that these \
+         cosigners have no record of"
+    );
+    let remedy = format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`");
+    Some(Finding::warning("key_suspended", text, remedy).problem_if(true))
+}
+
+fn foreign(view: &View, chain: &str) -> Option<Finding> {
+    let height = highest(view, chain, |status| status.chain_check.foreign_height)?;
+    let text = format!(
+        "chain {chain}: block {height} has a vote of this key that these cosigners have no record of, and \
+         the key is not suspended"
+    );
+    let remedy =
+        format!("stop the validator's node now. Then {FIND_THE_SIGNER}: see docs/chain-check.md");
+    Some(Finding::warning("foreign_vote", text, remedy).problem_if(true))
+}
+
+fn evidence(view: &View, chain: &str) -> Option<Finding> {
+    let height = highest(view, chain, |status| status.chain_check.evidence_height)?;
+    let text = format!(
+        "chain {chain}: a block has evidence that this key double-signed at height {height}"
+    );
+    let remedy = "stop every signer of this key, keep their logs and state, and check whether the validator was slashed";
+    Some(Finding::warning("double_sign_evidence", text, remedy).problem_if(true))
+}
+
+fn held(view: &View, chain: &str) -> Option<Finding> {
+    let height = highest(view, chain, |status| status.chain_check.held_height)?;
+    let has_block = highest(view, chain, |status| status.compared_height) >= Some(height);
+    let is_passed = highest(view, chain, |status| Some(status.watermark?.height)) > Some(height);
+
+    let text = format!(
+        "chain {chain}: height {height} is held back, because the RPC shows a vote of this key there that \
+         these cosigners have no record of"
+    );
+    let remedy = "make sure that no other signer is running. Signing continues at the next height; if the chain has \
+                  halted, see docs/chain-halts.md";
+    (!has_block && !is_passed)
+        .then(|| Finding::warning("height_held", text, remedy).problem_if(true))
+}
+
+fn backlog(view: &View, chain: &str) -> Option<Finding> {
+    let caller = view.rpc_caller(chain)?;
+    let (_, status) = view.of_chain(chain).find(|(member, _)| *member == caller)?;
+    let rpc = status.rpc.as_ref().filter(|rpc| rpc.backlog > MAX_BACKLOG_BLOCKS)?;
+
+    let text =
+        format!("chain {chain}: {} blocks are still to be read from {}", rpc.backlog, rpc.url);
+    let remedy = "wait, if the number falls. Otherwise name a closer node in `rpc`, or one without a rate limit";
+    Some(Finding::warning("rpc_behind", text, remedy))
+}
+
+fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
+    let (check, chain) = (&status.chain_check, &status.id);
+    let why = check.unchecked.as_ref().filter(|_| status.state().is_active())?;
+    let is_required = status.settings.get("chain_check").is_some_and(|mode| mode == "\"required\"");
+
+    // Until a node asks for a vote, its RPC may simply not have started.
+    let effect = match (check.is_waiting, is_required) {
+        (false, _) => "is signing without having checked for another signer",
+        (true, true) => "signs nothing for its nodes until it has checked for another signer",
+        (true, false) => return None,
+    };
+    let text = format!("chain {chain}: member {member} {effect} ({why})");
+    let remedy = "start that node, or correct `rpc` in cosigner.toml and run `cosigner reload`";
+    Some(
+        Finding::warning("chain_unchecked", text, remedy)
+            .problem_if(check.is_waiting)
+            .of_member(member),
+    )
+}

@@ -1,0 +1,118 @@
+//! Asks each node of a chain on its own.
+//!
+//! "There is no vote" is true only of one node at one height. Such a conclusion must not be put together
+//! from the answers of several URLs, or drawn from a node that is behind another.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::sleep;
+
+use super::ChainReader;
+use crate::rpc::client::Answer;
+use crate::rpc::{NodeStatus, RpcError, answers};
+use crate::types::Hrs;
+
+/// Nodes that follow the same chain differ by this many blocks at most.
+const MAX_LAG_BLOCKS: i64 = 2;
+
+/// How much longer than its status a node may take to show the open height.
+const BUSY_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A node that has shown that it serves the chain.
+pub struct Node {
+    /// Asks only this node.
+    pub reader: ChainReader,
+    pub status: NodeStatus,
+    /// The validator's highest vote at the height that had no block just before `status`. Nothing can
+    /// verify it: a node shows only the first bytes of each signature.
+    pub open_vote: Result<Option<Hrs>, RpcError>,
+}
+
+impl Node {
+    async fn read(reader: ChainReader) -> Result<Self, RpcError> {
+        let read = |Answer { result, .. }| {
+            Ok((answers::open_vote(&result, &reader.address)?, answers::open_height(&result)))
+        };
+        let status_alone = async {
+            let status = reader.status().await?;
+            sleep(BUSY_TIMEOUT).await;
+            Ok(status)
+        };
+        let (open, mut status) = tokio::select! {
+            // If the open height is committed meanwhile, this later status includes its block.
+            open = reader.client.call("/consensus_state", read) => (open, reader.status().await?),
+            status = status_alone => (Err(RpcError::Busy), status?),
+        };
+
+        // Before its first block a chain reports height 0, whatever its initial height is.
+        if let (0, Ok((_, Some(initial)))) = (status.latest, &open) {
+            (status.earliest, status.latest) =
+                (initial.get(), initial.get().saturating_sub(1).max(0));
+        }
+        let open_vote = open.and_then(|(vote, _)| match vote {
+            Some(vote) if vote.height.get() > status.latest.saturating_add(MAX_LAG_BLOCKS) => {
+                Err(RpcError::Failed(format!(
+                    "its node is at height {}, but shows a vote at {vote}",
+                    status.latest
+                )))
+            }
+            vote => Ok(vote),
+        });
+        Ok(Self { reader, status, open_vote })
+    }
+
+    /// The same node as it is now.
+    pub async fn refreshed(self) -> Result<Self, RpcError> {
+        Self::read(self.reader).await
+    }
+
+    /// Fails unless the node has synced, and has the block of this height.
+    pub fn check_reached(&self, height: i64) -> Result<(), RpcError> {
+        let latest = self.status.latest;
+        let why = if latest < height {
+            format!("its node is at height {latest}, and the chain has reached {height}")
+        } else if self.status.is_catching_up {
+            format!("its node is still catching up, at height {latest}")
+        } else {
+            return Ok(());
+        };
+        Err(RpcError::Failed(why))
+    }
+}
+
+impl ChainReader {
+    /// Asks all nodes at once. Returns a result for each that serves the chain, and fails if none does.
+    pub async fn ask_nodes<F: Future>(
+        &self,
+        ask: impl Fn(Node) -> F,
+    ) -> Result<Vec<F::Output>, RpcError> {
+        let ask = &ask;
+        let asked = self.client.split().map(|client| async move {
+            let reader = Self { client, chain: self.chain.clone(), address: self.address.clone() };
+            Ok(ask(Node::read(reader).await?).await)
+        });
+
+        let (mut results, mut errors) = (Vec::new(), Vec::new());
+        for result in join_all(asked).await {
+            match result {
+                Ok(result) => results.push(result),
+                Err(error) => errors.push(error),
+            }
+        }
+        if results.is_empty() { Err(RpcError::of_all(errors)) } else { Ok(results) }
+    }
+}
+
+/// Of the results of the nodes that are furthest ahead, a good one if there is any.
+pub fn most_current<T>(
+    results: Vec<T>,
+    height: impl Fn(&T) -> i64,
+    is_good: impl Fn(&T) -> bool,
+) -> Result<T, RpcError> {
+    let lowest = results.iter().map(&height).max().unwrap_or(0).saturating_sub(MAX_LAG_BLOCKS);
+    let current = results.into_iter().filter(|result| height(result) >= lowest);
+    current
+        .max_by_key(|result| (is_good(result), height(result)))
+        .ok_or_else(|| RpcError::of_all([]))
+}

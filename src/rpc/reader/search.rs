@@ -1,0 +1,88 @@
+//! Searches a chain for a vote that is later than the state of a previous signer.
+
+use std::pin::pin;
+
+use futures_util::StreamExt as _;
+
+use super::{ChainReader, Node, most_current};
+use crate::rpc::{NodeStatus, RpcError};
+use crate::types::{Height, Hrs, Step};
+use crate::watermark::is_floor;
+
+const MAX_SEARCHED_BLOCKS: i64 = 1000;
+
+/// What a node says about the votes after a state. Nothing here is verified.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LaterVote {
+    InBlock(Hrs),
+    AtOpenHeight(Hrs),
+    /// The block at this height could have one: the node has pruned it, or too many have come since.
+    NotSearched(i64),
+    /// No block has one, and the node does not show the open height.
+    NoneInBlocks,
+    None,
+}
+
+/// A search of one node.
+pub struct Search {
+    pub status: NodeStatus,
+    pub found: Result<LaterVote, RpcError>,
+}
+
+impl ChainReader {
+    /// Searches the open height, and the blocks above `searched`. A later vote on any node counts, but
+    /// its absence only on one that is not behind.
+    pub async fn vote_after(&self, last: Hrs, searched: i64) -> Result<Search, RpcError> {
+        let search = |node: Node| async move {
+            Search { found: vote_after(&node, last, searched).await, status: node.status }
+        };
+        let mut searches = self.ask_nodes(search).await?;
+
+        let is_later = |it: &Search| {
+            matches!(it.found, Ok(LaterVote::InBlock(_) | LaterVote::AtOpenHeight(_)))
+        };
+        if let Some(index) = searches.iter().position(is_later) {
+            return Ok(searches.swap_remove(index));
+        }
+        let is_clear =
+            |it: &Search| matches!(it.found, Ok(LaterVote::None | LaterVote::NoneInBlocks));
+        most_current(searches, |it| it.status.latest, is_clear)
+    }
+}
+
+async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, RpcError> {
+    let status = &node.status;
+    let oldest = status.earliest.max(status.latest.saturating_sub(MAX_SEARCHED_BLOCKS));
+    // Nothing is later at the height of a floor.
+    let first = last.height.get().saturating_add(is_floor(last).into());
+    let first = first.max(searched.saturating_add(1)).max(1);
+
+    let mut commits = pin!(node.reader.commits((first.max(oldest)..=status.latest).rev()));
+    while let Some((height, commit)) = commits.next().await {
+        let Some(commit) = commit? else { return Ok(LaterVote::NotSearched(height)) };
+        if commit.in_block.is_none() {
+            continue;
+        }
+        let place = Height::new(height).ok().zip(commit.round);
+        let (height, round) =
+            place.ok_or_else(|| RpcError::Failed("a commit has no round".to_owned()))?;
+        let at = Hrs { height, round, step: Step::Precommit };
+        if at > last {
+            return Ok(LaterVote::InBlock(at));
+        }
+    }
+    if first < oldest && first <= status.latest {
+        return Ok(LaterVote::NotSearched(oldest - 1));
+    }
+
+    let found = match node.open_vote.clone() {
+        Ok(Some(open)) if open > last => return Ok(LaterVote::AtOpenHeight(open)),
+        Ok(_) => Ok(LaterVote::None),
+        Err(RpcError::Unsupported(_)) => Ok(LaterVote::NoneInBlocks),
+        Err(error) => Err(error),
+    };
+    // Only a floor is ahead of its chain. A vote follows the block before it.
+    let reached = if is_floor(last) { 0 } else { last.height.get() - 1 };
+    node.check_reached(reached.max(searched))?;
+    found
+}

@@ -1,0 +1,100 @@
+//! What a cosigner says about a vote on the chain, and when it acts on a foreign one.
+
+use std::collections::BTreeMap;
+
+use cosigner_core::provenance::{Claim, ForeignVote, SignedVote, Statement, Testimony};
+use ed25519_dalek::{Signer as _, SigningKey};
+
+use super::cluster::{Cluster, chain, id, precommit};
+use crate::privval::{VoteEncoding, sign_bytes};
+use crate::signing::Input;
+use crate::types::{Algorithm, Height, PublicKey, Signature, UnixMillis, Verifier};
+use crate::watermark::{KeyState, Mark, Record};
+
+/// What member 1 says about a precommit for block 1.
+fn testimony(cluster: &Cluster, height: i64, seconds: i64) -> Testimony {
+    let claim = Claim::Vote(precommit(height, 1, seconds), VoteEncoding::default());
+    cluster.nodes[&id(1)].engine.testify(&chain(), &claim).unwrap().testimony
+}
+
+fn foreign_vote(height: i64) -> Input {
+    let (key, fields) = (SigningKey::from_bytes(&[7; 32]), precommit(height, 2, 6));
+    let verifier = Verifier::new(&PublicKey::ed25519(key.verifying_key().to_bytes())).unwrap();
+    let signature = key.sign(&sign_bytes(&chain(), &fields)).to_bytes();
+    let signature = Signature::new(Algorithm::Ed25519, signature);
+    let vote =
+        SignedVote::verify(&chain(), &verifier, VoteEncoding::default(), &fields, &signature);
+
+    let denial = Statement { testimony: Testimony::Denied, setup: [0; 32], threshold: 1 };
+    let proof = ForeignVote::prove(&vote.unwrap(), denial, &BTreeMap::new()).unwrap();
+    Input::Suspend(chain(), Box::new(proof))
+}
+
+fn resume(height: i64) -> Input {
+    Input::Resume(chain(), Height::new(height).unwrap())
+}
+
+/// Returns the state on the disk of member 1 after the input.
+fn state_after(cluster: &mut Cluster, input: Input) -> KeyState {
+    cluster.input(id(1), input);
+    cluster.run();
+    cluster.nodes[&id(1)].file.record().state()
+}
+
+#[test]
+fn a_restarted_cosigner_does_not_deny_what_it_signed_before() {
+    let mut cluster = Cluster::of_leaders(2, 3);
+    assert!(cluster.signs(id(1), precommit(5, 1, 6)));
+    assert_eq!(testimony(&cluster, 5, 6), Testimony::Agreed);
+    assert_eq!(testimony(&cluster, 5, 7), Testimony::Denied);
+
+    let disk = cluster.disk(id(1));
+    cluster.crash(id(1));
+    cluster.restart(id(1), disk);
+    assert_eq!(testimony(&cluster, 5, 6), Testimony::Covered);
+    assert_eq!(testimony(&cluster, 6, 6), Testimony::Denied);
+}
+
+#[test]
+fn a_restored_disk_denies_neither_before_nor_after_its_recovery_what_it_has_lost() {
+    let mut cluster = Cluster::of_leaders(2, 3);
+    let image = cluster.disk(id(1));
+    assert!(cluster.signs(id(1), precommit(5, 1, 6)));
+
+    cluster.crash(id(1));
+    cluster.boot(id(1), id(1), image);
+    assert_eq!(testimony(&cluster, 5, 6), Testimony::Unknown);
+    cluster.join(id(1), &[id(2), id(3)]);
+    assert_eq!(testimony(&cluster, 5, 6), Testimony::Covered);
+}
+
+#[test]
+fn an_activated_key_does_not_deny_the_votes_of_its_previous_signer() {
+    let mut cluster = Cluster::new(2, 3);
+    let records = vec![Record::before_begin(UnixMillis(1)); 2];
+    let staged = state_after(&mut cluster, Input::TakeOver { chain: chain(), records, lowest: 0 });
+    assert_eq!(staged, KeyState::Staged);
+
+    let begin = Input::Begin(chain(), Mark::signed(precommit(50, 1, 6)), Vec::new());
+    assert_eq!(state_after(&mut cluster, begin), KeyState::Active);
+    assert_eq!(testimony(&cluster, 49, 6), Testimony::Covered);
+    assert_eq!(testimony(&cluster, 51, 6), Testimony::Denied);
+}
+
+#[test]
+fn a_late_verdict_does_not_suspend_a_key_that_was_resumed_above_the_vote() {
+    let mut cluster = Cluster::new(2, 3);
+    assert!(!state_after(&mut cluster, foreign_vote(9)).is_active());
+    assert_eq!(state_after(&mut cluster, resume(20)), KeyState::Active);
+
+    assert_eq!(state_after(&mut cluster, foreign_vote(10)), KeyState::Active);
+    assert!(!state_after(&mut cluster, foreign_vote(21)).is_active());
+}
+
+#[test]
+fn a_key_is_not_resumed_at_a_height_that_no_chain_can_have_reached() {
+    let mut cluster = Cluster::new(2, 3);
+    let suspended = state_after(&mut cluster, foreign_vote(9));
+    assert_eq!(suspended, KeyState::Suspended(Height::new(9).unwrap()));
+    assert_eq!(state_after(&mut cluster, resume(1 << 40)), suspended);
+}

@@ -1,0 +1,115 @@
+//! An RPC shows any vote that the cluster has ever signed, at any time, and the cosigners are asked
+//! about it one by one. Meanwhile they sign, restart, are restored, change holders and thresholds, or
+//! are reset.
+//!
+//! Two properties must hold. No vote of the cluster is ever judged foreign. And a vote above all
+//! watermarks is judged foreign whenever the cluster could sign.
+//!
+//! The memory, the testimony and the verdict are the product's. Members change their shares in one
+//! step here; `handover` searches the steps in between.
+
+mod steps;
+
+use crate::small::{self, Cases};
+
+/// What can be taken out of the protocol.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// t cosigners must deny a vote. Without this, n − t + 1 are enough.
+    ThresholdDenies,
+    /// The cosigners are asked after the vote was seen.
+    AskedAfterwards,
+    /// A repetition with another timestamp is remembered, too.
+    EveryTimestamp,
+    /// A process denies nothing at or below the watermark with which it started.
+    ForgetsAtStart,
+    /// Nor at or below a watermark that it has learnt from others.
+    ForgetsOnLearning,
+    /// A cosigner whose disk is not proven denies nothing.
+    OnlyProven,
+    /// Votes from before a reset are not denied.
+    KnowsReset,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct ChainCheck {
+    threshold: usize,
+    members: usize,
+    votes: u8,
+    /// Restarts and restored disks. One disk is restored at a time.
+    faults: u8,
+    /// Members that join or leave, and changes of the threshold.
+    changes: u8,
+    resets: u8,
+    /// Member 0 takes part in signatures, and denies them all.
+    has_liar: bool,
+    without: Option<Condition>,
+}
+
+type Case = small::Case<ChainCheck>;
+
+const THREE: ChainCheck = ChainCheck {
+    threshold: 2,
+    members: 3,
+    votes: 2,
+    faults: 0,
+    changes: 0,
+    resets: 0,
+    has_liar: false,
+    without: None,
+};
+
+const FAULTS: Case = case("2-of-3, restarts and restores", ChainCheck { faults: 2, ..THREE });
+const CHANGES: Case =
+    case("2-of-3, holders and thresholds change", ChainCheck { votes: 1, changes: 4, ..THREE });
+const RESET: Case = case("2-of-3, a reset", ChainCheck { resets: 1, faults: 1, ..THREE });
+const LIAR: Case =
+    case("3-of-4, one lies", ChainCheck { threshold: 3, members: 4, has_liar: true, ..THREE });
+
+const fn case(name: &'static str, protocol: ChainCheck) -> Case {
+    Case { name, protocol }
+}
+
+impl ChainCheck {
+    fn keeps(&self, condition: Condition) -> bool {
+        self.without != Some(condition)
+    }
+}
+
+impl Cases for ChainCheck {
+    type Condition = Condition;
+
+    fn cases() -> Vec<Case> {
+        let five = Self { threshold: 3, members: 5, votes: 1, faults: 2, ..THREE };
+        vec![
+            FAULTS,
+            CHANGES,
+            RESET,
+            LIAR,
+            case("3-of-5, restarts and restores", five),
+            case("2-of-3, changes and a fault", Self { votes: 1, changes: 3, faults: 1, ..THREE }),
+            case(
+                "standalone, restarts and a reset",
+                Self { threshold: 1, members: 1, faults: 2, ..RESET.protocol },
+            ),
+        ]
+    }
+
+    fn missed() -> Vec<(Condition, Case)> {
+        vec![
+            (Condition::ThresholdDenies, CHANGES),
+            (Condition::ThresholdDenies, LIAR),
+            (Condition::AskedAfterwards, FAULTS),
+            (Condition::EveryTimestamp, FAULTS),
+            (Condition::ForgetsAtStart, FAULTS),
+            (Condition::ForgetsOnLearning, FAULTS),
+            (Condition::ForgetsOnLearning, CHANGES),
+            (Condition::OnlyProven, FAULTS),
+            (Condition::KnowsReset, RESET),
+        ]
+    }
+
+    fn without(self, condition: Condition) -> Self {
+        Self { without: Some(condition), ..self }
+    }
+}

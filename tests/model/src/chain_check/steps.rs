@@ -1,0 +1,336 @@
+//! Every step that may be next, and what it does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use cosigner_core::privval::{Fields, Vote, VoteEncoding, VoteKind};
+use cosigner_core::provenance::{Agreements, Claim, Provenance, Statement, Testimony, judge};
+use cosigner_core::types::{Hrs, MemberId, Round, Timestamp, UnixMillis};
+use cosigner_core::watermark::{Event, Record, transition};
+use stateright::{Model, Property};
+
+use super::{ChainCheck, Condition};
+use crate::key::{Height, height, subsets};
+
+const HEIGHTS: Height = 2;
+const MAX_MEMBERS: usize = 5;
+
+/// Votes of the first chain have the times 0 and 1, and those after the reset 2000 and 2001.
+const RESET_AT: UnixMillis = UnixMillis(1_000_000);
+const SECOND_CHAIN: u16 = 2000;
+
+/// A height and a timestamp in seconds. Each height has one content.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Signed(Height, u16);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+struct Member {
+    /// The height of the watermark; 0 if it has never signed.
+    mark: Height,
+    agreements: Agreements,
+    is_proven: bool,
+    is_holder: bool,
+    is_reset: bool,
+}
+
+/// The vote that is being examined, and for each member that has denied it, its generation, threshold
+/// and number of holders. Other testimonies never make a vote foreign.
+type Inquiry = (Signed, BTreeMap<usize, (u8, usize, usize)>);
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub struct State {
+    members: Vec<Member>,
+    threshold: usize,
+    generation: u8,
+    /// The holders have not yet learnt what was signed before the last change.
+    is_unsettled: bool,
+    signed: BTreeSet<Signed>,
+    inquiry: Option<Inquiry>,
+    votes: u8,
+    faults: u8,
+    resets: u8,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    Sign(Signed, Vec<usize>),
+    Restart(usize),
+    Restore(usize),
+    Recover(usize, Vec<usize>),
+    Join,
+    Leave(usize),
+    Threshold(usize),
+    Settle,
+    Reset,
+    Show(Signed),
+    Ask(usize),
+}
+
+impl Signed {
+    fn fields(self) -> Fields {
+        Fields::Vote(Vote {
+            kind: VoteKind::Precommit,
+            height: height(self.0),
+            round: Round::new(0).unwrap(),
+            block_id: None,
+            timestamp: Timestamp::new(self.1.into(), 0).unwrap(),
+        })
+    }
+}
+
+fn hrs(mark: Height) -> Option<Hrs> {
+    (mark > 0).then(|| Signed(mark, 0).fields().hrs())
+}
+
+impl Member {
+    const NEW: Self = Self {
+        mark: 0,
+        agreements: Agreements::above(None),
+        is_proven: true,
+        is_holder: true,
+        is_reset: false,
+    };
+}
+
+impl State {
+    fn holders(&self) -> Vec<usize> {
+        (0..self.members.len()).filter(|at| self.members[*at].is_holder).collect()
+    }
+
+    fn highest(&self, members: impl IntoIterator<Item = usize>) -> Height {
+        members.into_iter().map(|at| self.members[at].mark).max().unwrap_or(0)
+    }
+}
+
+impl ChainCheck {
+    fn testimony(&self, state: &State, at: usize, vote: Signed) -> Testimony {
+        let member = &state.members[at];
+        if self.has_liar && at == 0 {
+            return Testimony::Denied;
+        }
+        if !member.is_proven && self.keeps(Condition::OnlyProven) {
+            return Testimony::Unknown;
+        }
+
+        // A testimony about a vote reads only the state of the key and the time of its reset.
+        let mut record = Record::never_signed(UnixMillis(0));
+        if member.is_reset && self.keeps(Condition::KnowsReset) {
+            record = transition(Some(&record), Event::Reset, RESET_AT).unwrap().record().clone();
+        }
+        member.agreements.testify(&record, &Claim::Vote(vote.fields(), VoteEncoding::Standard))
+    }
+
+    /// Whether any of the members that have denied a vote would find it foreign.
+    fn is_foreign(&self, denials: &BTreeMap<usize, (u8, usize, usize)>) -> bool {
+        let statement = |&(generation, t, n): &(u8, usize, usize)| {
+            let needed = if self.keeps(Condition::ThresholdDenies) { t } else { n - t + 1 };
+            let threshold = needed.try_into().unwrap();
+            Statement { testimony: Testimony::Denied, setup: [generation; 32], threshold }
+        };
+        denials.iter().any(|(asker, own)| {
+            let others = denials.iter().filter(|(at, _)| *at != asker);
+            let others =
+                others.map(|(at, it)| (MemberId::new(*at as u64 + 1).unwrap(), statement(it)));
+            judge(statement(own), &others.collect()) == Provenance::Foreign
+        })
+    }
+
+    fn denial(
+        &self,
+        state: &State,
+        at: usize,
+        vote: Signed,
+    ) -> Option<(usize, (u8, usize, usize))> {
+        let shares = (state.generation, state.threshold, state.holders().len());
+        (self.testimony(state, at, vote) == Testimony::Denied).then_some((at, shares))
+    }
+
+    fn learn(&self, member: &mut Member, mark: Height) {
+        member.mark = member.mark.max(mark);
+        if self.keeps(Condition::ForgetsOnLearning) {
+            member.agreements.forget_through(hrs(member.mark));
+        }
+    }
+
+    fn restart(&self, member: &mut Member) {
+        let known = hrs(member.mark).filter(|_| self.keeps(Condition::ForgetsAtStart));
+        member.agreements = Agreements::above(known);
+    }
+
+    fn changes(&self, state: &State, holders: &[usize], steps: &mut Vec<Step>) {
+        let (t, n) = (state.threshold, holders.len());
+        if state.members.len() < MAX_MEMBERS {
+            steps.push(Step::Join);
+        }
+        if t < n && n > 2 {
+            steps.extend(holders.iter().map(|at| Step::Leave(*at)));
+        }
+        steps.extend((n / 2 + 1..=n).filter(|other| *other != t).map(Step::Threshold));
+    }
+}
+
+impl Model for ChainCheck {
+    type State = State;
+    type Action = Step;
+
+    fn init_states(&self) -> Vec<State> {
+        vec![State {
+            members: vec![Member::NEW; self.members],
+            threshold: self.threshold,
+            generation: 0,
+            is_unsettled: false,
+            signed: BTreeSet::new(),
+            inquiry: None,
+            votes: 0,
+            faults: 0,
+            resets: 0,
+        }]
+    }
+
+    fn actions(&self, state: &State, steps: &mut Vec<Step>) {
+        let holders = state.holders();
+        let proven: Vec<usize> =
+            holders.iter().copied().filter(|at| state.members[*at].is_proven).collect();
+        let are_all_proven = proven.len() == holders.len();
+
+        let start = if state.resets > 0 { SECOND_CHAIN } else { 0 };
+        let votes = (1..=HEIGHTS).flat_map(|at| [Signed(at, start), Signed(at, start + 1)]);
+        for vote in votes.clone().filter(|_| state.votes < self.votes) {
+            let willing = proven.iter().copied().filter(|at| state.members[*at].mark <= vote.0);
+            let willing: Vec<usize> = willing.collect();
+            let sets = subsets(&willing).filter(|set| set.len() == state.threshold);
+            steps.extend(sets.map(|set| Step::Sign(vote, set)));
+        }
+
+        for &at in &holders {
+            if state.faults < self.faults {
+                steps.push(Step::Restart(at));
+                // A standalone signer that is restored is stale, and has to be suspended.
+                steps.extend((are_all_proven && holders.len() > 1).then_some(Step::Restore(at)));
+            }
+            if !state.members[at].is_proven {
+                // Until a change is settled, all members are asked, including those that have left.
+                let heard: Vec<Vec<usize>> = match state.is_unsettled {
+                    true => vec![(0..state.members.len()).filter(|other| *other != at).collect()],
+                    false => subsets(&proven)
+                        .filter(|it| it.len() == holders.len().div_ceil(2))
+                        .collect(),
+                };
+                steps.extend(heard.into_iter().map(|heard| Step::Recover(at, heard)));
+            }
+        }
+        match (are_all_proven, state.is_unsettled) {
+            (true, true) => steps.push(Step::Settle),
+            (true, false) if state.generation < self.changes => {
+                self.changes(state, &holders, steps)
+            }
+            _ => {}
+        }
+        steps.extend((are_all_proven && state.resets < self.resets).then_some(Step::Reset));
+
+        match &state.inquiry {
+            Some((_, denials)) => {
+                steps.extend(
+                    holders.iter().filter(|at| !denials.contains_key(at)).map(|at| Step::Ask(*at)),
+                );
+            }
+            None if self.keeps(Condition::AskedAfterwards) => {
+                steps.extend(state.signed.iter().copied().map(Step::Show));
+            }
+            None => steps.extend(votes.map(Step::Show)),
+        }
+    }
+
+    fn next_state(&self, before: &State, step: Step) -> Option<State> {
+        let mut state = before.clone();
+        let is_change = matches!(step, Step::Join | Step::Leave(_) | Step::Threshold(_));
+        state.generation += u8::from(is_change);
+        state.is_unsettled |= matches!(step, Step::Join | Step::Leave(_));
+        state.faults += u8::from(matches!(step, Step::Restart(_) | Step::Restore(_)));
+
+        match step {
+            Step::Sign(vote, set) => {
+                for at in set {
+                    let member = &mut state.members[at];
+                    if member.mark < vote.0 || self.keeps(Condition::EveryTimestamp) {
+                        member.agreements.add(&vote.fields());
+                    }
+                    member.mark = vote.0;
+                }
+                state.signed.insert(vote);
+                state.votes += 1;
+            }
+            Step::Restart(at) => self.restart(&mut state.members[at]),
+            // The image is from before the first vote, and before any reset.
+            Step::Restore(at) => state.members[at] = Member { is_proven: false, ..Member::NEW },
+            Step::Recover(at, heard) => {
+                self.learn(&mut state.members[at], before.highest(heard));
+                state.members[at].is_proven = true;
+            }
+            Step::Join => {
+                let mut new = Member::NEW;
+                self.learn(&mut new, before.highest(before.holders()));
+                state.members.push(new);
+                state.threshold += 1;
+            }
+            Step::Leave(at) => state.members[at].is_holder = false,
+            Step::Threshold(threshold) => state.threshold = threshold,
+            Step::Settle => {
+                let highest = before.highest(before.holders());
+                before
+                    .holders()
+                    .into_iter()
+                    .for_each(|at| self.learn(&mut state.members[at], highest));
+                state.is_unsettled = false;
+            }
+            // All cosigners are stopped for it.
+            Step::Reset => {
+                state.members.fill(Member { is_reset: true, ..Member::NEW });
+                (state.inquiry, state.resets) = (None, state.resets + 1);
+            }
+            Step::Show(vote) => state.inquiry = Some((vote, BTreeMap::new())),
+            Step::Ask(at) => {
+                let (vote, denials) = state.inquiry.as_mut()?;
+                denials.extend([self.denial(before, at, *vote)?]);
+            }
+        }
+        Some(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![
+            Property::always("an own vote is judged foreign", |model: &Self, state: &State| {
+                let own = state.inquiry.as_ref().filter(|(vote, _)| state.signed.contains(vote));
+                own.is_none_or(|(_, denials)| !model.is_foreign(denials))
+            }),
+            Property::always("a foreign vote is not noticed", |model: &Self, state: &State| {
+                let (vote, holders) = (Signed(HEIGHTS + 1, SECOND_CHAIN), state.holders());
+                let proven = holders.iter().filter(|at| state.members[**at].is_proven).count();
+                let denials = holders.iter().filter_map(|at| model.denial(state, *at, vote));
+                proven < state.threshold || model.is_foreign(&denials.collect())
+            }),
+        ]
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Sign(Signed(at, time), set) => {
+                write!(f, "{set:?} sign height {at} at time {time}")
+            }
+            Self::Restart(at) => write!(f, "{at} restarts"),
+            Self::Restore(at) => write!(f, "the disk of {at} is restored"),
+            Self::Recover(at, heard) => write!(f, "{at} recovers its state from {heard:?}"),
+            Self::Join => f.write_str("a member joins"),
+            Self::Leave(at) => write!(f, "{at} leaves"),
+            Self::Threshold(threshold) => write!(f, "the threshold becomes {threshold}"),
+            Self::Settle => f.write_str("the holders learn what was signed before the change"),
+            Self::Reset => f.write_str("all cosigners are reset"),
+            Self::Show(Signed(at, time)) => {
+                write!(f, "the vote of height {at} and time {time} is examined")
+            }
+            Self::Ask(at) => write!(f, "{at} denies it"),
+        }
+    }
+}

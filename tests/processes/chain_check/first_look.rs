@@ -1,0 +1,224 @@
+//! The look at the chain before the first signature.
+
+use std::path::PathBuf;
+
+use serde_json::Value;
+
+use super::rig::Rig;
+use crate::support::asker::{Ask, Ending, Kind};
+use crate::support::cli::told;
+use crate::support::cluster::{CHAIN, Shape, edit};
+use crate::support::disk;
+use crate::support::findings::found;
+use crate::support::rpc::Chain;
+use crate::support::wait::{self, TIMEOUT};
+
+/// Makes images of all disks, runs `meanwhile`, and restores and reboots all machines.
+fn restore_after(rig: &mut Rig, meanwhile: impl FnOnce(&mut Rig)) {
+    let ids = rig.cluster.ids();
+    let image = |id: &usize| disk::snapshot(&mut rig.cluster, *id, "state", &format!("image-{id}"));
+    let images: Vec<PathBuf> = ids.iter().map(image).collect();
+    meanwhile(rig);
+
+    ids.iter().for_each(|id| rig.cluster.kill(*id));
+    for (id, image) in ids.into_iter().zip(images) {
+        disk::put_back(&rig.cluster, id, &image);
+        rig.cluster.reboot(id);
+    }
+}
+
+#[test]
+fn a_new_home_signs_nothing_beside_its_old_signer() {
+    for shape in [Shape::new(2, 3), Shape::file(1)] {
+        let mut rig = Rig::new(shape);
+        rig.chain().commit(rig.foreign(30, 9));
+        // Only the look finds this vote: its block is older than the one at which following begins.
+        rig.chain().letters.push_str("aaa");
+        rig.start_all();
+        rig.refuses(35);
+        rig.wait_state("suspended");
+    }
+}
+
+#[test]
+fn a_restore_of_all_disks_is_noticed_by_the_votes_that_they_have_lost() {
+    for shape in [Shape::new(2, 3), Shape::file(1)] {
+        let mut rig = Rig::new(shape).started();
+        restore_after(&mut rig, |rig| {
+            let vote = rig.sign(3);
+            rig.chain().commit(vote);
+        });
+        // The validator has been absent for longer than the search of recent blocks reaches.
+        rig.chain().letters.push_str(&"a".repeat(100));
+        rig.start_all();
+        rig.refuses(3);
+        rig.wait_all(|chain| chain["key_state"] != "active");
+    }
+}
+
+#[test]
+fn a_lost_vote_at_the_open_height_holds_back_only_that_height() {
+    for shape in [Shape::new(2, 3), Shape::file(1)] {
+        let mut rig = Rig::new(shape).started();
+        restore_after(&mut rig, |rig| {
+            let ending = rig.asker.ask(&Ask::new(Kind::Prevote, 4, [1; 32]), TIMEOUT);
+            assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
+        });
+        rig.chain().open_prevote = Some((4, 0));
+        rig.start_all();
+
+        assert!(rig.refuses(4).contains("height 4 is held back"));
+        assert!(found(&rig.cluster, 1, "height_held").contains("docs/chain-halts.md"));
+        rig.sign(5);
+    }
+}
+
+#[test]
+fn no_error_and_no_other_node_hides_a_lost_vote_at_the_open_height() {
+    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required")).started();
+    rig.sign_and_commit(9);
+    restore_after(&mut rig, |_| {});
+
+    let stuck = rig.another_node(Chain { letters: "aaa".to_owned(), ..Chain::default() });
+    let other =
+        rig.another_node(Chain { letters: "a".repeat(50), id: Some("other"), ..Chain::default() });
+    let urls = format!(r#"["{other}", "{stuck}", "{}"]"#, rig.url);
+    edit(&rig.cluster, 1, |text| text.replace(&format!("\"{}\"", rig.url), &urls));
+    rig.chain().open_prevote = Some((11, 0));
+    rig.chain().fails_with = Some(502);
+    rig.start_all();
+
+    // First only the stuck node answers, and then the good one fails to show the open height.
+    let is_unchecked = |why: &'static str| {
+        move |chain: &Value| {
+            chain["chain_check"]["unchecked"].as_str().is_some_and(|it| it.contains(why))
+        }
+    };
+    rig.wait_all(is_unchecked("its node is at height 3"));
+    rig.chain().fails_at = Some("/consensus_state");
+    rig.chain().fails_with = None;
+    rig.wait_all(is_unchecked("HTTP 502"));
+
+    rig.chain().fails_at = None;
+    assert!(rig.refuses(11).contains("height 11 is held back"));
+}
+
+#[test]
+fn a_cosigner_that_starts_first_waits_for_the_others_to_judge_a_lost_vote() {
+    let mut rig = Rig::new(Shape::new(2, 3));
+    let without_vote = rig.another_node(Chain { letters: "a".to_owned(), ..Chain::default() });
+    let urls = format!(r#"["{}", "{without_vote}"]"#, rig.url);
+    edit(&rig.cluster, 1, |text| text.replace(&format!("\"{}\"", rig.url), &urls));
+    rig.chain().open_prevote = Some((2, 0));
+    rig.cluster.start(1);
+    rig.wait_all(|chain| {
+        chain["chain_check"]["unchecked"].as_str().is_some_and(|it| it.contains("too few"))
+    });
+
+    // Its node asks, but nothing could be signed yet.
+    assert!(rig.asker.is_told_to_ask_again(&Ask::new(Kind::Prevote, 2, [2; 32])));
+    assert_eq!(rig.status(1)["chain_check"]["is_waiting"], true);
+    [2, 3].into_iter().for_each(|id| rig.cluster.start(id));
+    assert!(rig.refuses(2).contains("height 2 is held back"));
+}
+
+#[test]
+fn a_lost_vote_at_the_initial_height_of_a_chain_is_noticed() {
+    let mut rig = Rig::new(Shape::file(1));
+    rig.chain().letters.clear();
+    rig.chain().open_prevote = Some((5001, 0));
+    rig.start_all();
+    assert!(rig.refuses(5001).contains("height 5001 is held back"));
+}
+
+#[test]
+fn a_node_that_is_waiting_for_its_signature_gets_it_once_its_blocks_are_checked() {
+    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required"));
+    rig.chain().is_busy = true;
+    rig.start_all();
+    rig.sign(2);
+    assert!(rig.cluster.log(1).contains("cannot see the open height"));
+
+    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required"));
+    rig.chain().is_busy = true;
+    rig.chain().commit(rig.foreign(3, 9));
+    rig.chain().letters.push_str("aaa");
+    rig.start_all();
+    rig.refuses(8);
+}
+
+#[test]
+fn a_halted_chain_with_a_current_state_resumes_after_a_power_cut() {
+    let mut rig = Rig::new(Shape::new(2, 3)).started();
+    // Member 3 takes no part, so its watermark lags.
+    rig.cluster.kill(3);
+    let prevote = Ask::new(Kind::Prevote, 4, [1; 32]);
+    assert!(matches!(rig.asker.ask(&prevote, TIMEOUT), Ending::Signed(_)));
+    rig.chain().open_prevote = Some((4, 0));
+
+    [1, 2].into_iter().for_each(|id| rig.cluster.kill(id));
+    rig.cluster.ids().into_iter().for_each(|id| rig.cluster.reboot(id));
+    rig.start_all();
+    rig.sign(4);
+    rig.wait_all(|chain| chain["chain_check"]["is_checked"] == true);
+    rig.wait_all(|chain| chain["chain_check"]["held_height"].is_null());
+}
+
+#[test]
+fn votes_of_the_chain_before_a_reset_suspend_nothing() {
+    let mut rig = Rig::new(Shape::file(1)).started();
+    rig.sign_and_commit(50);
+    rig.cluster.terminate(1);
+    told(rig.cluster.home(1), &["state", "reset", "--chain-id", CHAIN], CHAIN);
+
+    rig.chain().open_prevote = Some((52, 0));
+    rig.start_all();
+    rig.sign(1);
+    rig.cluster.restart(1);
+    rig.sign(2);
+    rig.wait_all(|chain| {
+        chain["chain_check"]["is_checked"] == true && chain["key_state"] == "active"
+    });
+    rig.sign(52);
+}
+
+#[test]
+fn without_an_answer_of_the_rpc_a_start_signs_and_warns() {
+    let mut rig = Rig::new(Shape::file(1));
+    rig.chain().hangs = true;
+    rig.start_all();
+    rig.sign(2);
+    assert!(
+        found(&rig.cluster, 1, "chain_unchecked").contains("is signing without having checked")
+    );
+
+    rig.chain().hangs = false;
+    rig.wait_all(|chain| chain["chain_check"]["is_checked"] == true);
+}
+
+#[test]
+fn with_required_a_start_gives_the_public_key_but_no_vote_before_the_check() {
+    let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required"));
+    rig.chain().fails_with = Some(503);
+    rig.start_all();
+    assert_eq!(rig.asker.ask_public_key(TIMEOUT), Some(rig.cluster.public_key()));
+
+    assert!(rig.asker.is_told_to_ask_again(&Ask::new(Kind::Prevote, 2, [1; 32])));
+    assert!(found(&rig.cluster, 1, "chain_unchecked").contains("signs nothing"));
+
+    rig.chain().fails_with = None;
+    rig.sign(2);
+}
+
+#[test]
+fn a_running_cosigner_vouches_for_one_that_restarts() {
+    let rig = Rig::new(Shape::new(2, 3));
+    let require = |text: String| text.replace("[[chain]]", "[[chain]]\nchain_check = \"required\"");
+    rig.cluster.ids().into_iter().for_each(|id| edit(&rig.cluster, id, require));
+    let mut rig = rig.started();
+    rig.wait_all(|chain| chain["chain_check"]["is_checked"] == true);
+    rig.chain().fails_with = Some(503);
+    rig.cluster.restart(2);
+    let is_checked = || rig.status(2)["chain_check"]["is_checked"] == true;
+    wait::until(TIMEOUT, || rig.cluster.log(2), is_checked);
+}

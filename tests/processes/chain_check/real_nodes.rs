@@ -1,0 +1,238 @@
+//! The chain check with real CometBFT nodes.
+
+use std::path::PathBuf;
+use std::{env, fs};
+
+use cosigner::config::parse_cluster;
+use serde_json::Value;
+
+use crate::support::cli::told;
+use crate::support::cluster::{Cluster, Shape, edit};
+use crate::support::comet::{Comet, Signer};
+use crate::support::wait::{self, TIMEOUT};
+use crate::support::{disk, holders, ports};
+
+fn free_address() -> String {
+    format!("tcp://127.0.0.1:{}", ports::free())
+}
+
+fn chain_status(cluster: &Cluster, id: usize) -> Value {
+    cluster.try_status(id).map_or(Value::Null, |status| status["chains"][0].clone())
+}
+
+fn wait_state(cluster: &Cluster, state: &str) {
+    for id in cluster.ids() {
+        wait::until(
+            TIMEOUT,
+            || cluster.log(id),
+            || chain_status(cluster, id)["key_state"] == state,
+        );
+    }
+}
+
+/// A cluster whose homes are images of another's. Only its addresses differ.
+fn cloned(original: &mut Cluster, shape: Shape) -> Cluster {
+    let clone = Cluster::new(shape);
+    let path = clone.home(1).join("cluster.toml");
+    let list = parse_cluster(&fs::read_to_string(&path).unwrap(), &path).unwrap();
+    let addresses: toml::Table =
+        list.members().iter().map(|(id, it)| (id.to_string(), it.address.clone().into())).collect();
+
+    for id in clone.ids() {
+        for part in ["keys", "state"] {
+            let image = disk::snapshot(original, id, part, &format!("{part}-{id}"));
+            disk::copy(&image, &clone.home(id).join(part));
+        }
+        fs::copy(original.home(id).join("cluster.toml"), clone.home(id).join("cluster.toml"))
+            .unwrap();
+        let line = format!("[node]\naddresses = {}\n", toml::Value::from(addresses.clone()));
+        edit(&clone, id, |text| text.replacen("[node]\n", &line, 1));
+        // On another machine, the place of the original's boot record would not exist.
+        fs::remove_file(clone.home(id).join("state/witness_dir")).unwrap();
+        clone.reboot(id);
+    }
+    clone
+}
+
+#[test]
+#[ignore = "needs Go; step: node"]
+fn a_clone_signs_nothing_and_a_second_signer_stops_the_cluster_within_two_blocks() {
+    let mut nodes: Vec<Comet> = (0..4).map(|_| Comet::init(false)).collect();
+    Comet::join(&nodes);
+    let (mut standby, mut clones_node) = (nodes[1].follower(), nodes[1].follower());
+    nodes.iter().chain([&standby, &clones_node]).for_each(|node| node.set_timeout_commit("1s"));
+    let (key, rpc) = (nodes[0].take_key(), nodes[1].rpc_url());
+    let shape = |address: &str| {
+        Shape::new(2, 3)
+            .key_file(key.clone())
+            .validator_of_all(address)
+            .chain_setting("rpc", rpc.clone())
+    };
+
+    let address = free_address();
+    let mut cluster = Cluster::new(shape(&address));
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    nodes[0].start(&Signer::Remote(address));
+    nodes[1..].iter_mut().for_each(|node| node.start(&Signer::Own));
+    let has_voted = |cluster: &Cluster, node: &Comet| {
+        let last = node.height() - 1;
+        last > 0 && !node.missed(&cluster.public_key(), last).contains(&last)
+    };
+    wait::until(TIMEOUT, || cluster.log(1), || has_voted(&cluster, &nodes[1]));
+
+    // A second cluster is started from images of the disks, with a node of its own.
+    let address = free_address();
+    let mut clone = cloned(&mut cluster, shape(&address));
+    nodes[1].wait_blocks(2, TIMEOUT);
+    clone.ids().into_iter().for_each(|id| clone.start(id));
+    clones_node.start(&Signer::Remote(address));
+    let is_refused = |id| chain_status(&clone, id)["counts"]["denied"].as_u64() > Some(0);
+    wait::until(TIMEOUT, || clone.log(1), || clone.ids().into_iter().any(is_refused));
+    assert!(clone.ids().into_iter().all(|id| chain_status(&clone, id)["counts"]["signed"] == 0));
+    wait_state(&cluster, "active");
+    drop((clones_node, clone));
+
+    // The validator's node fails, and a standby with the key file takes over.
+    nodes[0].kill();
+    nodes[1].wait_blocks(2, TIMEOUT);
+    let quiet = nodes[1].height() - 1;
+    fs::copy(&key, standby.key_file()).unwrap();
+    standby.start(&Signer::Own);
+    wait_state(&cluster, "suspended");
+    let stopped_at = nodes[1].height();
+
+    // A precommit for height H is visible in block H + 1.
+    let missed = nodes[1].missed(&cluster.public_key(), stopped_at - 1);
+    let suspended_at = chain_status(&cluster, 1)["suspended_height"].as_i64().unwrap();
+    let first_foreign =
+        (quiet..suspended_at).find(|height| !missed.contains(height)).unwrap_or(suspended_at);
+    let visible = first_foreign + 1;
+    println!(
+        "the foreign vote was visible in block {visible}, and all had stopped at {stopped_at}"
+    );
+    assert!(stopped_at <= visible + 2);
+
+    standby.kill();
+    told(cluster.home(2), &["resume"], "");
+    wait_state(&cluster, "active");
+}
+
+/// A validator with two nodes, whose cluster is never left in peace.
+struct Soak {
+    cluster: Cluster,
+    nodes: [Comet; 2],
+    addresses: [String; 2],
+    troubles: usize,
+}
+
+impl Soak {
+    /// Lets the cosigners examine some blocks, and asserts that none was suspended.
+    fn observe(&mut self) {
+        self.cluster.wait_all_ready();
+        self.nodes[0].wait_blocks(20, TIMEOUT);
+        for id in self.cluster.running() {
+            let status = chain_status(&self.cluster, id);
+            let check = &status["chain_check"];
+            let is_calm = status["suspended_height"].is_null()
+                && check["foreign_height"].is_null()
+                && check["held_height"].is_null();
+            assert!(is_calm, "member {id}: {status}");
+        }
+        self.troubles += 1;
+    }
+
+    fn trouble(&mut self, round: usize) {
+        let (cluster, ids) = (&mut self.cluster, [1, 2, 3]);
+        let id = ids[round / 7 % 3];
+        match round % 7 {
+            0 => cluster.restart(id),
+            1 => {
+                cluster.kill(id);
+                cluster.reboot(id);
+                cluster.start(id);
+            }
+            2 => {
+                let line = format!("[[chain]]\nbech32_prefix = \"round{round}\"\n");
+                let unset = |text: String| {
+                    text.lines()
+                        .filter(|it| !it.starts_with("bech32_prefix"))
+                        .map(|it| format!("{it}\n"))
+                        .collect::<String>()
+                };
+                edit(cluster, id, |text| unset(text).replacen("[[chain]]\n", &line, 1));
+                holders::reload(cluster, id);
+            }
+            3 => drop(holders::reshare(cluster, id, &[]).unwrap()),
+            4 => {
+                let image = disk::snapshot(cluster, id, "state", "image");
+                self.nodes[0].wait_blocks(20, TIMEOUT);
+                cluster.kill(id);
+                disk::put_back(cluster, id, &image);
+                cluster.start(id);
+            }
+            5 => {
+                ids.into_iter().for_each(|id| cluster.kill(id));
+                ids.into_iter().for_each(|id| cluster.reboot(id));
+                ids.into_iter().for_each(|id| cluster.start(id));
+            }
+            _ => {
+                let (new, _) = holders::join(cluster, &self.addresses[0]);
+                self.observe();
+                holders::leave(&mut self.cluster, &[new]);
+                holders::all_reshare(&self.cluster, &ids, &["--threshold", "2"]);
+            }
+        }
+        self.observe();
+    }
+}
+
+#[test]
+#[ignore = "needs Go, an earlier release and minutes; step: soak"]
+fn no_trouble_of_a_cluster_suspends_its_key() {
+    let blocks: i64 =
+        env::var("COSIGNER_TEST_BLOCKS").map_or(2000, |blocks| blocks.parse().unwrap());
+    let released: PathBuf =
+        env::var_os("COSIGNER_TEST_RELEASED").expect("a path from scripts/released").into();
+
+    let first = Comet::init(false);
+    let second = first.follower();
+    let mut nodes = [first, second];
+    nodes.iter().for_each(|node| node.set_timeout_commit("20ms"));
+    let addresses = [free_address(), free_address()];
+    let shape = Shape::new(2, 3).made_by(&released).key_file(nodes[0].take_key());
+    let shape = shape.chain_setting("rpc", nodes[0].rpc_url());
+    let mut cluster =
+        Cluster::new(shape.validator_of_all(&addresses[0]).validator_of_all(&addresses[1]));
+    cluster.ids().into_iter().for_each(|id| cluster.start_as(id, &released));
+    for (node, address) in nodes.iter_mut().zip(&addresses) {
+        node.start(&Signer::Remote(address.clone()));
+    }
+
+    let mut soak = Soak { cluster, nodes, addresses, troubles: 0 };
+    for id in [3, 1, 2] {
+        soak.observe();
+        soak.cluster.terminate(id);
+        soak.cluster.start(id);
+    }
+    for round in 0.. {
+        if soak.nodes[0].height() >= blocks {
+            break;
+        }
+        soak.trouble(round);
+        let next = soak.nodes[0].height() + blocks / 100;
+        while soak.nodes[0].height() < next {
+            soak.nodes[0].wait_blocks(10, TIMEOUT);
+        }
+    }
+
+    let height = soak.nodes[0].height();
+    let is_compared = || chain_status(&soak.cluster, 1)["compared_height"].as_i64() >= Some(height);
+    wait::until(TIMEOUT, || soak.cluster.log(1), is_compared);
+    soak.observe();
+    soak.nodes.iter_mut().for_each(Comet::assert_healthy);
+    println!(
+        "{height} blocks, {} troubles, no suspension; the second node is at {}",
+        soak.troubles,
+        soak.nodes[1].height()
+    );
+}

@@ -1,0 +1,158 @@
+//! Cosigners with a mock RPC, and another signer that has their key.
+
+use std::fs;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::thread;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use cosigner::privval::sign_bytes;
+use cosigner::types::{ChainId, Timestamp};
+use ed25519_dalek::{Signer as _, SigningKey};
+use serde_json::Value;
+
+use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::cli::run;
+use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::rpc::{Chain, SignedVote, serve, set_rpc};
+use crate::support::wait::{self, TIMEOUT};
+
+pub struct Rig {
+    pub cluster: Cluster,
+    pub asker: Asker,
+    pub url: String,
+    chain: Arc<Mutex<Chain>>,
+    key: SigningKey,
+}
+
+impl Rig {
+    /// No cosigner has `rpc` or is running yet. The chain has one block.
+    pub fn without_rpc(shape: Shape) -> Self {
+        let mut asker = Asker::listen();
+        let cluster = Cluster::new(shape.validator_of_all(&asker.address()));
+        asker.verify_with(cluster.public_key());
+
+        let file = fs::read(cluster.directory().join("priv_validator_key.json")).unwrap();
+        let file: Value = serde_json::from_slice(&file).unwrap();
+        let secret = STANDARD.decode(file["priv_key"]["value"].as_str().unwrap()).unwrap();
+        let key = SigningKey::from_bytes(secret.first_chunk().unwrap());
+
+        let chain = Arc::new(Mutex::new(Chain { letters: "a".to_owned(), ..Chain::default() }));
+        let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
+        Self { cluster, asker, url, chain, key }
+    }
+
+    /// All cosigners have `rpc`.
+    pub fn new(shape: Shape) -> Self {
+        let rig = Self::without_rpc(shape);
+        rig.cluster.ids().into_iter().for_each(|id| set_rpc(&rig.cluster, id, &rig.url));
+        rig
+    }
+
+    /// The cosigners are running, and block 2 has their vote.
+    pub fn started(mut self) -> Self {
+        self.start_all();
+        self.sign_and_commit(2);
+        self
+    }
+
+    /// Does not wait for the cosigners to be ready.
+    pub fn start_all(&mut self) {
+        self.cluster.ids().into_iter().for_each(|id| self.cluster.start(id));
+    }
+
+    pub fn chain(&self) -> MutexGuard<'_, Chain> {
+        self.chain.lock().unwrap()
+    }
+
+    /// Serves another node, and returns its URL.
+    pub fn another_node(&self, chain: Chain) -> String {
+        serve(&Arc::new(Mutex::new(chain)), hex::encode_upper(self.cluster.public_key().address()))
+    }
+
+    /// Has the cosigners sign a precommit.
+    #[track_caller]
+    pub fn sign(&mut self, height: i64) -> SignedVote {
+        let ask = Ask::new(Kind::Precommit, height, [1; 32]);
+        let ending = self.asker.ask(&ask, TIMEOUT);
+        let Ending::Signed(signed) = ending else { panic!("height {height}: {ending:?}") };
+        let time = signed.timestamp.unwrap();
+        let fields = ask.fields.with_timestamp(Timestamp::new(time.seconds, time.nanos).unwrap());
+        SignedVote { fields, signature: signed.signature }
+    }
+
+    /// The same, and waits until a cosigner has examined the block with that vote.
+    #[track_caller]
+    pub fn sign_and_commit(&mut self, height: i64) {
+        let vote = self.sign(height);
+        self.commit(vote);
+    }
+
+    pub fn commit(&self, vote: SignedVote) {
+        let height = vote.fields.hrs().height.get();
+        self.chain().commit(vote);
+        self.wait_compared(height);
+    }
+
+    /// The precommit of the other signer. It differs from that of the cosigners in its timestamp, or
+    /// also in its block.
+    pub fn foreign(&self, height: i64, block: u8) -> SignedVote {
+        let fields = Ask::new(Kind::Precommit, height, [block; 32]).fields;
+        let signature = self.key.sign(&sign_bytes(&ChainId::new(CHAIN).unwrap(), &fields));
+        SignedVote { fields, signature: signature.to_bytes().into() }
+    }
+
+    /// Returns the error that the node gets for a prevote.
+    #[track_caller]
+    pub fn refuses(&mut self, height: i64) -> String {
+        match self.asker.ask(&Ask::new(Kind::Prevote, height, [2; 32]), TIMEOUT) {
+            Ending::Refused(why) => why,
+            other => panic!("height {height}: {other:?}"),
+        }
+    }
+
+    pub fn status(&self, id: usize) -> Value {
+        self.cluster.try_status(id).map_or(Value::Null, |status| status["chains"][0].clone())
+    }
+
+    /// Waits until all running cosigners report something about the chain.
+    pub fn wait_all(&self, is_true: impl Fn(&Value) -> bool) {
+        for id in self.cluster.running() {
+            let what = || format!("{}\n{}", self.status(id), self.cluster.log(id));
+            wait::until(TIMEOUT, what, || is_true(&self.status(id)));
+        }
+    }
+
+    pub fn wait_state(&self, state: &str) {
+        self.wait_all(|chain| chain["key_state"] == state);
+    }
+
+    pub fn wait_compared(&self, height: i64) {
+        self.wait_all(|chain| chain["compared_height"].as_i64() >= Some(height));
+    }
+
+    /// Runs a command while the chain makes blocks without the validator's vote.
+    pub fn run_with_blocks(&self, id: usize, args: &[&str]) -> (i32, String) {
+        let home = self.cluster.home(id);
+        thread::scope(|scope| {
+            let command = scope.spawn(|| run(home, args, ""));
+            while !command.is_finished() {
+                self.chain().letters.push('a');
+                // The time of a block.
+                thread::sleep(Duration::from_millis(100));
+            }
+            command.join().unwrap()
+        })
+    }
+
+    /// The height of the highest watermark.
+    pub fn watermark(&self) -> i64 {
+        let heights = self
+            .cluster
+            .running()
+            .into_iter()
+            .map(|id| self.status(id)["watermark"]["height"].as_i64());
+        heights.max().flatten().unwrap()
+    }
+}

@@ -1,0 +1,61 @@
+//! An RPC replays the cluster's own votes. No cosigner may find one of them foreign.
+
+use std::collections::BTreeMap;
+
+use cosigner::privval::{Fields, VoteEncoding};
+use cosigner::types::MemberId;
+use cosigner_core::provenance::{Claim, Provenance, Statement, Testimony, judge};
+
+use super::keys::chain;
+use super::world::{Process, World};
+
+impl World {
+    /// Examines a new signature and an earlier one. The seed's random numbers are left alone.
+    pub fn replay_after(&mut self, fields: &Fields) {
+        self.own_votes.push(fields.clone());
+        let count = self.own_votes.len();
+        let earlier = self.own_votes[count.wrapping_mul(0x9e37_79b9) / 7 % count].clone();
+        self.examine(fields);
+        self.examine(&earlier);
+    }
+
+    pub fn replay_all(&mut self) {
+        for fields in std::mem::take(&mut self.own_votes) {
+            self.examine(&fields);
+        }
+    }
+
+    fn examine(&mut self, fields: &Fields) {
+        let claim = Claim::Vote(fields.clone(), VoteEncoding::Standard);
+        let statement = |process: &Process| {
+            let mut statement = process.engine.testify(chain(), &claim)?;
+            if self.oracle.is_lawless(process.member) {
+                statement.testimony = Testimony::Denied;
+            }
+            Some((process.member, statement))
+        };
+        // A second process of one member is a second signer, which may rightly be noticed.
+        let is_single = |process: &&Process| {
+            self.processes.values().filter(|other| other.member == process.member).count() == 1
+        };
+        let all: BTreeMap<MemberId, Statement> =
+            self.processes.values().filter(is_single).filter_map(statement).collect();
+
+        let finds_foreign = |(asker, own): (&MemberId, &Statement)| {
+            let mut others = all.clone();
+            others.remove(asker);
+            judge(*own, &others) == Provenance::Foreign
+        };
+        self.figures.examined += 1;
+        self.figures.denials +=
+            all.values().filter(|it| it.testimony == Testimony::Denied).count() as u64;
+        if all.iter().any(finds_foreign) {
+            let said: Vec<_> =
+                all.iter().map(|(member, it)| (member.get(), it.testimony)).collect();
+            self.broke(
+                format!("no own vote is judged foreign: {said:?}"),
+                Some(fields.hrs().to_string()),
+            );
+        }
+    }
+}

@@ -6,6 +6,7 @@
 
 #![allow(clippy::unwrap_used, clippy::expect_used, clippy::panic, clippy::indexing_slicing)]
 
+mod chain_check;
 mod chains;
 mod crowd;
 mod disk;
@@ -111,6 +112,7 @@ const GROUPS: &[Group] = &[
     Group { name: "on purpose", measure: planned::measure },
     Group { name: "real node", measure: holder::measure },
     Group { name: "many chains", measure: many::measure },
+    Group { name: "chain check", measure: chain_check::measure },
     Group { name: "start", measure: start::measure },
     Group { name: "waterfall", measure: waterfall::measure },
 ];

@@ -52,15 +52,20 @@ pub(crate) struct Votes {
 impl Site {
     /// Starts a cluster.
     pub(crate) fn start(shape: Shape) -> Self {
-        Self::prepared(shape, None)
+        Self::prepared(shape, None, |_| {})
+    }
+
+    /// The same, after `configure` has changed the homes.
+    pub(crate) fn start_after(shape: Shape, configure: impl FnOnce(&Cluster)) -> Self {
+        Self::prepared(shape, None, configure)
     }
 
     /// The same, with so long a round trip between any two members.
     pub(crate) fn start_apart(shape: Shape, round_trip: Duration) -> Self {
-        Self::prepared(shape, Some(round_trip))
+        Self::prepared(shape, Some(round_trip), |_| {})
     }
 
-    fn prepared(shape: Shape, apart: Option<Duration>) -> Self {
+    fn prepared(shape: Shape, apart: Option<Duration>, configure: impl FnOnce(&Cluster)) -> Self {
         let mut askers: Vec<Asker> = (0..shape.members).map(|_| Asker::listen()).collect();
         let shape = askers
             .iter()
@@ -68,6 +73,7 @@ impl Site {
             .fold(shape, |shape, (index, asker)| shape.validator(index + 1, asker.address()));
         let mut cluster = Cluster::new(shape);
         let mesh = apart.map(|round_trip| Mesh::between(&cluster, round_trip));
+        configure(&cluster);
         cluster.start_all();
         for asker in &mut askers {
             asker.verify_with(cluster.public_key());

@@ -1,0 +1,78 @@
+//! What the chain check costs a vote, and whether it keeps up with a fast chain behind a slow RPC.
+
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use crate::row::{Goal, Row, percentile};
+use crate::run::Run;
+use crate::site::{Site, nth};
+use crate::support::asker::Ending;
+use crate::support::cluster::Shape;
+use crate::support::rpc::{Chain, SignedVote, serve, set_rpc};
+use crate::support::wait::TIMEOUT;
+
+/// Several times as fast as any real chain.
+const BLOCK_INTERVAL: Duration = Duration::from_millis(50);
+
+const SLOW_RPC_LATENCY: Duration = Duration::from_millis(200);
+const SLOW_RPC_BLOCK_INTERVAL: Duration = Duration::from_millis(300);
+
+/// What was measured on one cluster.
+struct Sample {
+    took: Vec<Duration>,
+    /// The most final commits that were waiting to be checked.
+    backlog: i64,
+}
+
+pub(crate) fn measure(run: &mut Run) {
+    let heights = run.heights_over(4);
+    let usual = sample(None, heights, BLOCK_INTERVAL).took;
+    run.add(Row::of_votes("2-of-3 without rpc, blocks of 50 ms", &usual));
+
+    for (name, hangs) in [("the same with rpc", false), ("the same while the RPC hangs", true)] {
+        let took = sample(Some(Chain { hangs, ..Chain::default() }), heights, BLOCK_INTERVAL).took;
+        let ratio = percentile(&took, 50) / percentile(&usual, 50);
+        let row = Row::of_votes(name, &took);
+        run.add(row.figure("p50 / p50 without rpc", ratio, "", Goal::AtMost(1.1)));
+    }
+
+    let slow = Chain { latency: SLOW_RPC_LATENCY, ..Chain::default() };
+    let Sample { took, backlog } =
+        sample(Some(slow), run.heights_over(10), SLOW_RPC_BLOCK_INTERVAL);
+    let row = Row::of_votes("blocks of 0.3 s, an RPC that takes 0.2 s", &took);
+    run.add(row.figure("largest backlog", backlog as f64, "blocks", Goal::AtMost(5.0)));
+}
+
+/// Signs heights at the leader. With a chain, each precommit goes into its next block.
+fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
+    let has_rpc = chain.is_some();
+    let chain = Arc::new(Mutex::new(chain.unwrap_or_default()));
+    let mut site = Site::start_after(Shape::new(2, 3), |cluster| {
+        let url = serve(&chain, hex::encode_upper(cluster.public_key().address()));
+        cluster.ids().into_iter().filter(|_| has_rpc).for_each(|id| set_rpc(cluster, id, &url));
+    });
+    let leader = site.leader();
+
+    let mut sample = Sample { took: Vec::new(), backlog: 0 };
+    for height in 1..=heights {
+        let asker = &mut site.askers[leader - 1];
+        let [_, precommit] = [2 * height - 2, 2 * height - 1].map(|number| {
+            let ask = nth(number);
+            let Ending::Signed(signed) = asker.ask(&ask, TIMEOUT) else {
+                panic!("height {height}")
+            };
+            // The first vote waits for the first check.
+            sample.took.extend((height > 1).then(|| asker.took()));
+            SignedVote { fields: ask.fields, signature: signed.signature }
+        });
+        chain.lock().unwrap().commit(precommit);
+
+        thread::sleep(interval / 2);
+        let status = site.cluster.try_status(leader).unwrap();
+        let compared = status["chains"][0]["compared_height"].as_i64().unwrap_or(0);
+        sample.backlog = sample.backlog.max(height - compared);
+        thread::sleep(interval / 2);
+    }
+    sample
+}

@@ -356,9 +356,14 @@ impl Comet {
 
     /// The node waits so long for late precommits.
     pub fn set_timeout_commit(&self, time: &str) {
+        self.set_consensus("timeout_commit", time);
+    }
+
+    /// Sets a value under `[consensus]`.
+    pub fn set_consensus(&self, name: &str, value: &str) {
         let path = self.home().join("config/config.toml");
         let mut config: toml::Table = fs::read_to_string(&path).unwrap().parse().unwrap();
-        config["consensus"]["timeout_commit"] = time.into();
+        config["consensus"][name] = value.into();
         fs::write(&path, toml::to_string(&config).unwrap()).unwrap();
     }
 }

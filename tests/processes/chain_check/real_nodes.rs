@@ -197,7 +197,11 @@ fn no_trouble_of_a_cluster_suspends_its_key() {
     let first = Comet::init(false);
     let second = first.follower();
     let mut nodes = [first, second];
-    nodes.iter().for_each(|node| node.set_timeout_commit("20ms"));
+    for node in &nodes {
+        node.set_timeout_commit("20ms");
+        // Otherwise the second node falls behind, and never asks for the same votes.
+        node.set_consensus("peer_gossip_sleep_duration", "3ms");
+    }
     let addresses = [free_address(), free_address()];
     let shape = Shape::new(2, 3).made_by(&released).key_file(nodes[0].take_key());
     let shape = shape.chain_setting("rpc", nodes[0].rpc_url());

@@ -179,7 +179,6 @@ impl Soak {
                 let (new, _) = holders::join(cluster, &self.addresses[0]);
                 self.observe();
                 holders::leave(&mut self.cluster, &[new]);
-                holders::all_reshare(&self.cluster, &ids, &["--threshold", "2"]);
             }
         }
         self.observe();

@@ -175,10 +175,16 @@ impl Soak {
                 ids.into_iter().for_each(|id| cluster.reboot(id));
                 ids.into_iter().for_each(|id| cluster.start(id));
             }
-            _ => {
+            // Only once: the next one would get the same member ID, which `Cluster` cannot reuse.
+            _ if round == 6 => {
                 let (new, _) = holders::join(cluster, &self.addresses[0]);
                 self.observe();
                 holders::leave(&mut self.cluster, &[new]);
+            }
+            _ => {
+                holders::all_reshare(cluster, &ids, &["--threshold", "3"]);
+                self.observe();
+                holders::all_reshare(&self.cluster, &ids, &["--threshold", "2"]);
             }
         }
         self.observe();

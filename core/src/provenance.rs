@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 
 use crate::privval::{Fields, VoteEncoding};
-use crate::types::{ChainId, Hrs, MemberId, Signature, UnixMillis, Verifier};
+use crate::types::{ChainId, Hrs, Incarnation, MemberId, Signature, UnixMillis, Verifier};
 use crate::watermark::{KeyState, KeyUse, Record};
 
 /// How many votes a cosigner remembers for each chain: those of about 500 heights.
@@ -162,9 +162,13 @@ pub fn precedes_reset(record: &Record, time: UnixMillis) -> bool {
     record.reset_at().is_some_and(|reset| time.0 <= reset.0.saturating_add(MAX_CLOCK_SKEW_MS))
 }
 
-/// A testimony, and the shares with which its cosigner signs.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A testimony, and the incarnation and the shares with which its cosigner signs.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Statement {
+    /// The cosigner that makes the statement.
+    pub member: MemberId,
+    /// Its own incarnation, and the highest that it has recorded of each other member.
+    pub incarnations: BTreeMap<MemberId, Incarnation>,
     /// What the cosigner says.
     pub testimony: Testimony,
     /// The setup hash of its key, which covers the holders and the threshold.
@@ -188,9 +192,15 @@ pub enum Provenance {
 ///
 /// In an honest cluster n − t + 1 denials would be enough. But that number shrinks when the threshold
 /// is raised, and a malicious signer could complete it. Whenever the cluster can sign, t can answer.
-pub fn judge(own: Statement, others: &BTreeMap<MemberId, Statement>) -> Provenance {
-    let all = || others.values().chain([&own]);
-    let denials = all().filter(|it| it.testimony == Testimony::Denied && it.setup == own.setup);
+pub fn judge(own: &Statement, others: &BTreeMap<MemberId, Statement>) -> Provenance {
+    let all = || others.values().chain([own]);
+    // An old copy of a home does not know what a later incarnation has signed (I8).
+    let is_superseded = |it: &Statement| {
+        all().any(|other| other.incarnations.get(&it.member) > it.incarnations.get(&it.member))
+    };
+    let denials = all().filter(|it| {
+        it.testimony == Testimony::Denied && it.setup == own.setup && !is_superseded(it)
+    });
 
     if denials.count() >= own.threshold.into() {
         Provenance::Foreign
@@ -210,7 +220,7 @@ impl ForeignVote {
     /// Returns the receipt if [`judge`] finds the vote foreign.
     pub fn prove(
         vote: &SignedVote,
-        own: Statement,
+        own: &Statement,
         others: &BTreeMap<MemberId, Statement>,
     ) -> Option<Self> {
         (judge(own, others) == Provenance::Foreign).then(|| Self(vote.clone()))

@@ -44,7 +44,7 @@ impl World {
         let finds_foreign = |(asker, own): (&MemberId, &Statement)| {
             let mut others = all.clone();
             others.remove(asker);
-            judge(*own, &others) == Provenance::Foreign
+            judge(own, &others) == Provenance::Foreign
         };
         self.figures.examined += 1;
         self.figures.denials +=

@@ -15,7 +15,15 @@ impl Participant {
             true => state.agreements.testify(&state.record, claim),
             false => Testimony::Unknown,
         };
-        Some(Statement { testimony, setup: state.key.setup.0, threshold: state.key.threshold.t() })
+        let mut incarnations = self.incarnations.clone();
+        incarnations.insert(self.me, self.incarnation);
+        Some(Statement {
+            member: self.me,
+            incarnations,
+            testimony,
+            setup: state.key.setup.0,
+            threshold: state.key.threshold.t(),
+        })
     }
 
     /// Suspends an active key. Returns the record to write.

@@ -95,14 +95,28 @@ fn a_step_without_content_is_denied_only_above_the_watermark() {
     assert_eq!(said, [Covered, Denied]);
 }
 
+/// Of the first incarnation of a member, for a threshold of three.
+fn statement(member: u64, testimony: Testimony, setup: u8) -> Statement {
+    let member = MemberId::new(member).unwrap();
+    let incarnations = [(member, Incarnation { number: 1, id: [0; 16] })].into();
+    Statement { member, incarnations, testimony, setup: [setup; 32], threshold: 3 }
+}
+
+#[test]
+fn the_denial_of_an_incarnation_that_another_cosigner_knows_to_be_superseded_does_not_count() {
+    for (number, expected) in [(1, Provenance::Foreign), (2, Provenance::Undecided)] {
+        let [own, mut witness, copy] = [1, 2, 3].map(|member| statement(member, Denied, 1));
+        witness.incarnations.insert(copy.member, Incarnation { number, id: [0; 16] });
+        assert_eq!(judge(&own, &[witness, copy].map(|it| (it.member, it)).into()), expected);
+    }
+}
+
 #[test]
 fn a_vote_is_foreign_only_if_a_threshold_with_the_same_shares_deny_it() {
-    let says = |testimony, setup| Statement { testimony, setup: [setup; 32], threshold: 3 };
     let judged = |own, others: &[(Testimony, u8)]| {
-        let others = (2..)
-            .zip(others)
-            .map(|(id, &(testimony, setup))| (MemberId::new(id).unwrap(), says(testimony, setup)));
-        judge(says(own, 1), &others.collect())
+        let others =
+            (2..).zip(others).map(|(id, &(testimony, setup))| statement(id, testimony, setup));
+        judge(&statement(1, own, 1), &others.map(|it| (it.member, it)).collect())
     };
 
     assert_eq!(judged(Denied, &[(Denied, 1), (Denied, 1), (Agreed, 1)]), Provenance::Foreign);

@@ -22,7 +22,9 @@ pub struct Threshold {
 ///
 /// A start that its boot record proves goes on with the last one, every other start begins a new one. Signing sets
 /// name it, so that what was asked of an earlier one is refused. Totally ordered, number first.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[derive(
+    Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize, serde::Deserialize,
+)]
 pub struct Incarnation {
     /// Higher for every later incarnation.
     pub number: u64,

@@ -96,7 +96,7 @@ impl ChainChecker {
         let call = CheckCall::Testify(chain.id.clone(), sent);
         let statements = self.collect(chain, vote.claim(), &call).await;
         let proof =
-            statements.as_ref().and_then(|(own, others)| ForeignVote::prove(vote, *own, others));
+            statements.as_ref().and_then(|(own, others)| ForeignVote::prove(vote, own, others));
         let Some(proof) = proof else {
             return self.conclude(chain, hrs, statements.as_ref()).await;
         };
@@ -123,7 +123,7 @@ impl ChainChecker {
         hrs: Hrs,
         statements: Option<&Statements>,
     ) -> Provenance {
-        let judged = statements.map_or(Provenance::Undecided, |(own, others)| judge(*own, others));
+        let judged = statements.map_or(Provenance::Undecided, |(own, others)| judge(own, others));
         if judged != Provenance::Undecided {
             return judged;
         }
@@ -157,7 +157,7 @@ impl ChainChecker {
             let denials =
                 others.values().chain([&own]).filter(|it| it.testimony == Testimony::Denied);
             let can_be_foreign = denials.count() + replies.len() >= own.threshold.into();
-            match judge(own, &others) {
+            match judge(&own, &others) {
                 Provenance::Foreign => break,
                 Provenance::Explained if !can_be_foreign => break,
                 _ => {}

@@ -25,8 +25,14 @@ fn foreign_vote(height: i64) -> Input {
     let vote =
         SignedVote::verify(&chain(), &verifier, VoteEncoding::default(), &fields, &signature);
 
-    let denial = Statement { testimony: Testimony::Denied, setup: [0; 32], threshold: 1 };
-    let proof = ForeignVote::prove(&vote.unwrap(), denial, &BTreeMap::new()).unwrap();
+    let denial = Statement {
+        member: id(1),
+        incarnations: BTreeMap::new(),
+        testimony: Testimony::Denied,
+        setup: [0; 32],
+        threshold: 1,
+    };
+    let proof = ForeignVote::prove(&vote.unwrap(), &denial, &BTreeMap::new()).unwrap();
     Input::Suspend(chain(), Box::new(proof))
 }
 

@@ -122,16 +122,20 @@ impl ChainCheck {
 
     /// Whether any of the members that have denied a vote would find it foreign.
     fn is_foreign(&self, denials: &BTreeMap<usize, (u8, usize, usize)>) -> bool {
-        let statement = |&(generation, t, n): &(u8, usize, usize)| {
+        let statement = |(at, &(generation, t, n)): (&usize, &(u8, usize, usize))| {
             let needed = if self.keeps(Condition::ThresholdDenies) { t } else { n - t + 1 };
-            let threshold = needed.try_into().unwrap();
-            Statement { testimony: Testimony::Denied, setup: [generation; 32], threshold }
+            Statement {
+                member: MemberId::new(*at as u64 + 1).unwrap(),
+                incarnations: BTreeMap::new(),
+                testimony: Testimony::Denied,
+                setup: [generation; 32],
+                threshold: needed.try_into().unwrap(),
+            }
         };
-        denials.iter().any(|(asker, own)| {
-            let others = denials.iter().filter(|(at, _)| *at != asker);
-            let others =
-                others.map(|(at, it)| (MemberId::new(*at as u64 + 1).unwrap(), statement(it)));
-            judge(statement(own), &others.collect()) == Provenance::Foreign
+        denials.iter().any(|own| {
+            let others = denials.iter().filter(|other| *other != own).map(statement);
+            judge(&statement(own), &others.map(|it| (it.member, it)).collect())
+                == Provenance::Foreign
         })
     }
 

@@ -19,7 +19,6 @@ mod chain_check {
     pub mod cutover;
     pub mod first_look;
     pub mod real_nodes;
-    pub mod rig;
     pub mod settings;
     pub mod watching;
 }

@@ -229,7 +229,7 @@ fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certifica
 fn the_first_command_of_each_alert_answers() {
     let (mut machines, _validator) = set_up();
     let mut page = Page::open("docs/alerts.md");
-    for _ in 0..8 {
+    for _ in 0..9 {
         let status = page.take("sudo -u cosigner cosigner status");
         assert!(machines.run("10.0.0.12", &status).contains("2-of-3"));
     }

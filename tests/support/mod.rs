@@ -30,6 +30,7 @@ pub mod ministack;
 pub mod ports;
 pub mod process;
 pub mod refusal;
+pub mod rig;
 pub mod rng;
 pub mod rpc;
 pub mod second_chain;

@@ -2,9 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
-use super::rig::Rig;
 use crate::support::cli::{run, told};
 use crate::support::cluster::Shape;
+use crate::support::rig::Rig;
 use crate::support::rpc::Chain;
 use crate::support::wait::{self, TIMEOUT};
 

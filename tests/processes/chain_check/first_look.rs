@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use serde_json::Value;
 
-use super::rig::Rig;
 use crate::support::asker::{Ask, Ending, Kind};
 use crate::support::cli::told;
 use crate::support::cluster::{CHAIN, Shape, edit};
 use crate::support::disk;
 use crate::support::findings::found;
+use crate::support::rig::Rig;
 use crate::support::rpc::Chain;
 use crate::support::wait::{self, TIMEOUT};
 

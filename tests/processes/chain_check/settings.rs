@@ -9,11 +9,11 @@ use std::thread;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ServerConfig, ServerConnection, StreamOwned};
 
-use super::rig::Rig;
 use crate::support::cli::{run, said, told};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command};
 use crate::support::findings::{found, get};
 use crate::support::holders;
+use crate::support::rig::Rig;
 use crate::support::rpc::set_rpc;
 
 /// Nothing listens on port 1.

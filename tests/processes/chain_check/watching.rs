@@ -1,9 +1,9 @@
 //! Running cosigners follow the chain, and suspend a key that another signer uses.
 
-use super::rig::Rig;
 use crate::support::cli::{run, said, told};
 use crate::support::cluster::{Shape, edit};
 use crate::support::findings::{found, get};
+use crate::support::rig::Rig;
 use crate::support::rpc::{SignedVote, set_rpc};
 use crate::support::second_chain::Second;
 use crate::support::votes::signs;

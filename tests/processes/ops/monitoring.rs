@@ -21,6 +21,7 @@ use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
 use crate::support::delay::Mesh;
 use crate::support::findings::found;
 use crate::support::node::content;
+use crate::support::rig::Rig;
 use crate::support::rpc::{Chain, serve, set_rpc};
 use crate::support::trace::wrapped;
 use crate::support::wait::TIMEOUT;
@@ -278,6 +279,12 @@ fn each_alert_fires_by_the_fault_that_it_is_for() {
     cluster.kill(2);
     fires("CosignerVotesStopped", &[("chain_id", CHAIN)]);
     drop(votes);
+
+    let rig = Rig::new(Shape::file(1)).started();
+    let of_rig = Prometheus::start(&hurried(&rules), &ops(&rig.cluster));
+    rig.commit(rig.foreign(5, 9));
+    wait_firing(&of_rig, "CosignerForeignVote", &[("chain_id", CHAIN), ("severity", "critical")]);
+    fired.insert(format!("{:?}", "CosignerForeignVote"));
 
     let is_complete = |it: &Expression| selectors(&it.text).into_iter().all(is_exported);
     let left = alerts(&prometheus).into_iter().filter(is_complete).map(|it| it.place);

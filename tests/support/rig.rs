@@ -12,11 +12,11 @@ use cosigner::types::{ChainId, Timestamp};
 use ed25519_dalek::{Signer as _, SigningKey};
 use serde_json::Value;
 
-use crate::support::asker::{Ask, Asker, Ending, Kind};
-use crate::support::cli::run;
-use crate::support::cluster::{CHAIN, Cluster, Shape};
-use crate::support::rpc::{Chain, SignedVote, serve, set_rpc};
-use crate::support::wait::{self, TIMEOUT};
+use super::asker::{Ask, Asker, Ending, Kind};
+use super::cli::run;
+use super::cluster::{CHAIN, Cluster, Shape};
+use super::rpc::{Chain, SignedVote, serve, set_rpc};
+use super::wait::{self, TIMEOUT};
 
 pub struct Rig {
     pub cluster: Cluster,

@@ -69,8 +69,10 @@ fn sample(chain: Option<Chain>, heights: i64, interval: Duration) -> Sample {
         chain.lock().unwrap().commit(precommit);
 
         thread::sleep(interval / 2);
-        let status = site.cluster.try_status(leader).unwrap();
-        let compared = status["chains"][0]["compared_height"].as_i64().unwrap_or(0);
+        // One cosigner reads the blocks, and the others learn its progress up to a second later.
+        let statuses = site.cluster.ids().into_iter().filter_map(|id| site.cluster.try_status(id));
+        let heights = statuses.filter_map(|status| status["chains"][0]["compared_height"].as_i64());
+        let compared = heights.max().unwrap_or(0);
         sample.backlog = sample.backlog.max(height - compared);
         thread::sleep(interval / 2);
     }

@@ -59,7 +59,7 @@ Examples:
 2-of-3 continues to sign while any one cosigner is down, 3-of-5 while any two are.
 More than half is always needed: with 2 of 4, two separate pairs could sign two different blocks.")]
 pub(super) struct Args {
-    /// The validator's priv_validator_key.json
+    /// The validator's priv_validator_key.json, or a tmkms softsign key
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
     #[command(flatten)]

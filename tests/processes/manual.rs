@@ -613,7 +613,6 @@ fn a_key_moves_in_from_horcrux() {
 }
 
 #[test]
-#[ignore = "needs python3 and openssl; step: tools"]
 fn a_key_moves_in_from_tmkms() {
     let (mut page, mut machines) = (Page::open("docs/migrate/tmkms.md"), Machines::new());
     let mut validator = the_validator(&mut machines);
@@ -624,10 +623,8 @@ fn a_key_moves_in_from_tmkms() {
     machines.wait_for_begin("desk");
     assert!(machines.run("desk", &page.take("systemctl")).contains(&format!("{LAST}/0/3")));
     assert_signs_after(&mut validator, LAST);
-    machines.run("desk", &page.take("( umask 077"));
-    let made = fs::read_to_string(machines.path("desk", "root/priv_validator_key.json")).unwrap();
-    let [made, key] = [made, key_file()].map(|text| serde_json::from_str::<Value>(&text).unwrap());
-    assert_eq!(made, key);
+    let address = hex::encode_upper(key::public_of(&machines.path("desk", "key.json")).address());
+    assert!(machines.run("desk", &page.take("cosigner split-key")).contains(&address));
 }
 
 #[test]

@@ -10,6 +10,7 @@ use curve25519_dalek::scalar::clamp_integer;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
+use super::ed25519::Ed25519Secret;
 use super::ml_dsa::PACKED_BYTES;
 use super::secret::Secret;
 use crate::types::{Algorithm, PublicKey, base64_bytes, plain_json, text_of};
@@ -49,6 +50,10 @@ impl KeyFile {
     /// The error says what is wrong with the file. It never contains a secret.
     pub fn parse(text: &[u8]) -> Result<Self, String> {
         let text = text_of(text).map_err(|why| why.to_string())?;
+        let is_softsign = !text.trim().is_empty() && base64_bytes(text).is_some();
+        if is_softsign {
+            return Self::parse_softsign(text);
+        }
         let (secret, public_key) = parse(text, None)?;
         let algorithm = secret.algorithm();
         let seed = secret.seed().ok_or_else(|| {
@@ -58,6 +63,18 @@ impl KeyFile {
             )
         })?;
         Ok(Self { seed, public_key })
+    }
+
+    /// Parses a bare Ed25519 key in base64, as tmkms's softsign has it.
+    fn parse_softsign(text: &str) -> Result<Self, String> {
+        let secret = Ed25519Secret::parse(text, None).ok();
+        let parsed =
+            secret.and_then(|it| Some(Self { seed: it.seed()?, public_key: it.public_key() }));
+        parsed.ok_or_else(|| {
+            "it is base64, but neither an Ed25519 seed (32 bytes) nor a seed with its public key (64 bytes). An expanded key \
+             cannot be split; use it whole with `cosigner init --backend file`"
+                .to_owned()
+        })
     }
 }
 

@@ -7,6 +7,7 @@ mod blocks;
 mod catch_up;
 pub mod event;
 pub mod explain;
+mod failover;
 mod missed;
 mod newest;
 mod ring;

@@ -48,6 +48,14 @@ impl Pace {
     }
 }
 
+/// How long after the previous vote a height was first asked for, if that is a pause. `heard` has
+/// the time at which any member first heard of each height.
+pub(super) fn pause_before(heard: &BTreeMap<i64, u64>, height: i64, asked_at: u64) -> Option<u64> {
+    let (_, previous) = heard.range(..height).next_back()?;
+    let waited = asked_at.saturating_sub(*previous);
+    is_pause(waited, usual(heard, height)?).then_some(waited)
+}
+
 /// The time from the height before to this one, where both are known.
 fn since_last(asked: &BTreeMap<i64, u64>, height: i64) -> Option<u64> {
     let before = asked.get(&height.checked_sub(1)?)?;

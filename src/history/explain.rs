@@ -8,6 +8,7 @@ use super::Remembered;
 use super::blocks::{Blocks, InBlock};
 use super::catch_up::Pace;
 use super::event::{Answered, Event};
+use super::failover::Failover;
 
 /// Heights before the asked one, and after it, that tell how far apart votes usually are.
 pub const BEFORE: i64 = 20;
@@ -15,6 +16,8 @@ pub const BEFORE: i64 = 20;
 const LATE_MS: u64 = 1000;
 /// No node waits longer for a vote, and the chain has gone on by then.
 pub const TOO_LATE_MS: u64 = 5000;
+/// A failover explains at most this many heights after it.
+const MAX_FAILOVER_HEIGHTS: i64 = 10;
 /// Most events of a member in an explanation. A request that fails for hours leaves thousands: the first and the last tell
 /// the story.
 const MOST_SHOWN: usize = 200;
@@ -207,7 +210,7 @@ impl<'m> Record<'m> {
         }
         if is_made_up {
             let text = "the chain had gone on before the validator asked for this vote: its node was behind the chain, and made up for it";
-            let cause = outage(height, self.members);
+            let cause = self.cause(height, Some(member));
             let cause = cause.as_deref().unwrap_or("No request had failed before: look at the log of the node, and at whether it had a cosigner");
             return ("behind", format!("{text}. {cause}"));
         }
@@ -215,7 +218,7 @@ impl<'m> Record<'m> {
             // A node that has waited for its signer is late for the next proposals.
             let before = self.signed(height.saturating_sub(1), None);
             let was_served = before.is_some_and(|it| it.member == member && it.is_in_time());
-            let cause = match outage(height, self.members) {
+            let cause = match self.cause(height, Some(member)) {
                 Some(cause) => cause,
                 None if was_served => "The cause is the network of the node or the proposer, not the signer".to_owned(),
                 None => "The node may have waited for a cosigner before: see the heights before this one".to_owned(),
@@ -227,10 +230,34 @@ impl<'m> Record<'m> {
             return ("nil", text);
         }
         let in_time = format!("member {member} answered its validator after {took} ms");
+        if let Some(failover) = self.failover(member, height).filter(|it| it.height == height) {
+            let word = if failover.is_cosigners_fault { "late" } else { "asked_late" };
+            return (word, format!("the node {}; then {in_time}", failover.text));
+        }
         match lateness(self.pace.pause(member, height)) {
             Some(late) => ("asked_late", format!("{late}; then {in_time}")),
             None => ("signed", format!("signed in time: {in_time}")),
         }
+    }
+
+    /// The failover that has brought the node to this member, if it was within the last few heights.
+    fn failover(&self, member: u16, height: i64) -> Option<Failover> {
+        // Most heights are far from the start of a run, and the search reads all events.
+        let has_answered = |back: i64| {
+            let answers = self.answers.get(&height.saturating_sub(back));
+            answers.is_some_and(|answers| answers.iter().any(|(by, ..)| *by == member))
+        };
+        let is_near_start = !(1..=MAX_FAILOVER_HEIGHTS).all(has_answered);
+        is_near_start.then(|| Failover::find(self.members, member, height)).flatten()
+    }
+
+    /// What the node had been waiting for before this height. `member` has answered it.
+    fn cause(&self, height: i64, member: Option<u16>) -> Option<String> {
+        let failover = member.and_then(|member| self.failover(member, height));
+        let of_cosigner = failover.filter(|failover| failover.is_cosigners_fault);
+        of_cosigner
+            .map(|failover| format!("The node {}", failover.text))
+            .or_else(|| outage(height, self.members))
     }
 
     fn judge_unsigned(&self, height: i64, round: Option<i32>) -> (&'static str, String) {
@@ -243,7 +270,7 @@ impl<'m> Record<'m> {
 
     /// The block lacks a vote of which the members know nothing bad.
     fn absent(&self, height: i64, signed: Option<&Signed<'_>>, text: &str) -> String {
-        let cause = outage(height, self.members);
+        let cause = self.cause(height, signed.map(|signed| signed.member));
         let Some(Signed { member, answered, .. }) = signed else {
             let cause = cause.map(|cause| format!(". {cause}")).unwrap_or_default();
             return format!("not in the block, and {text}{cause}");
@@ -377,7 +404,7 @@ fn lateness(pause: Option<(u64, u64)>) -> Option<String> {
     ))
 }
 
-fn seconds(ms: u64) -> String {
+pub(super) fn seconds(ms: u64) -> String {
     format!("{}.{} s", ms / 1000, ms % 1000 / 100)
 }
 

@@ -5,6 +5,7 @@ use serde_json::Value;
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cli::hand_over;
 use crate::support::cluster::{Cluster, Shape, command};
+use crate::support::votes::{signs, started};
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 
@@ -86,4 +87,20 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
     wait::until(TIMEOUT, || cluster.log(1), || cluster.try_status(1).is_some());
     let text = explain(&cluster, &["5"]);
     assert!(text.contains("signed in time: member 1"), "{text}");
+}
+
+#[test]
+fn a_vote_that_waited_for_a_frozen_cosigner_is_late() {
+    let (mut cluster, mut asker) = started(Shape::new(2, 3));
+    (2..=8).for_each(|height| signs(&mut asker, height));
+    let frozen = cluster.holder().unwrap();
+
+    cluster.stop(frozen);
+    signs(&mut asker, 9);
+    cluster.cont(frozen);
+
+    let story = || explain(&cluster, &["9"]);
+    wait::until(TIMEOUT, story, || {
+        story().contains(&format!("member {frozen}, which had stopped"))
+    });
 }

@@ -1,0 +1,101 @@
+//! A node that turns to another cosigner after a pause. Neither cosigner sees that pause by itself.
+
+use std::collections::BTreeMap;
+
+use super::catch_up::pause_before;
+use super::explain::{MemberPart, Part, events, precommits, seconds};
+
+pub(super) struct Failover {
+    /// The first height that the node requested from its new cosigner.
+    pub(super) height: i64,
+    /// Whether there is a sign that the previous cosigner, and not the node, has caused the pause.
+    pub(super) is_cosigners_fault: bool,
+    pub(super) text: String,
+}
+
+impl Failover {
+    /// The failover that has brought the node to `member`, which has answered it up to `height`.
+    pub(super) fn find(members: &[MemberPart], member: u16, height: i64) -> Option<Self> {
+        let mut heard: BTreeMap<i64, u64> = BTreeMap::new();
+        let mut answered: BTreeMap<i64, u64> = BTreeMap::new();
+        for (by, event) in events(members).filter(|(_, event)| event.step == 3) {
+            note_first(&mut heard, event.height, event.at);
+            if by == member && event.answered().is_some() {
+                note_first(&mut answered, event.height, event.at);
+            }
+        }
+
+        // The start of the unbroken run of heights that this member has answered.
+        let run = answered.range(..=height).rev().zip(0..);
+        let run = run.take_while(|((earlier, _), back)| **earlier == height.saturating_sub(*back));
+        let ((&first, &asked_at), _) = run.last()?;
+        let waited = seconds(pause_before(&heard, first, asked_at)?);
+
+        let (&last_before, &heard_at) = heard.range(..first).next_back()?;
+        let previous = precommits(members).find(|(_, event, _)| event.height == last_before);
+        let previous = previous.map(|(by, ..)| by);
+        if previous == Some(member) {
+            return None;
+        }
+
+        // A frozen cosigner handles the node's request when it wakes. A lost one remembers nothing.
+        let woke_up = events(members).any(|(by, event)| {
+            Some(by) == previous && event.height >= first && event.answered().is_some()
+        });
+        let has_forgotten = |part: &MemberPart| match &part.part {
+            Part::Remembered(remembered) => remembered.since > heard_at,
+            Part::Unreachable { .. } => true,
+        };
+        let is_lost = previous.is_none() && members.iter().any(has_forgotten);
+
+        let other = previous.map_or("another cosigner".to_owned(), |by| format!("member {by}"));
+        let cause = if woke_up || is_lost {
+            format!("it was waiting for {other}, which had stopped answering")
+        } else {
+            format!("it was restarted, or was waiting for {other}")
+        };
+        let text = format!(
+            "turned to member {member} at height {first}, {waited} after its previous vote: {cause}"
+        );
+        Some(Self { height: first, is_cosigners_fault: woke_up || is_lost, text })
+    }
+}
+
+fn note_first(times: &mut BTreeMap<i64, u64>, height: i64, at: u64) {
+    times.entry(height).and_modify(|first| *first = at.min(*first)).or_insert(at);
+}
+
+#[cfg(test)]
+mod tests {
+    use super::super::blocks::Blocks;
+    use super::super::event::Event;
+    use super::super::event::tests::{answered, written};
+    use super::super::explain::explain;
+    use super::super::explain::tests::{part, signed};
+    use super::*;
+
+    /// Member 2 answers height 9, five seconds late, after member 1 has answered those before.
+    fn verdict(first_member: MemberPart) -> (String, String) {
+        let late = answered(9, 3, "signed");
+        let late = Event { at: late.at + 5000, ..late };
+        let second = (1..=8).map(|height| written(height, 3)).chain([late]).collect();
+
+        let members = vec![first_member, part(2, second)];
+        let explanation = explain("c".to_owned(), 9, None, members, &Blocks::default());
+        (explanation.verdict, explanation.text)
+    }
+
+    #[test]
+    fn a_pause_before_a_failover_is_put_down_to_a_frozen_or_lost_cosigner() {
+        let denied = Event { at: 30_000, ..answered(9, 2, "denied") };
+        let (word, text) = verdict(part(1, [signed(1..=8), vec![denied]].concat()));
+        assert!(word == "late" && text.contains("member 1, which had stopped"), "{word}: {text}");
+
+        let lost = Part::Unreachable { unreachable: "no route".to_owned() };
+        let (word, text) = verdict(MemberPart { member: 1, part: lost });
+        assert!(word == "late" && text.contains("another cosigner, which had"), "{word}: {text}");
+
+        let (word, text) = verdict(part(1, signed(1..=8)));
+        assert!(word == "asked_late" && text.contains("restarted"), "{word}: {text}");
+    }
+}

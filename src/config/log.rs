@@ -52,7 +52,7 @@ impl FromStr for LogLevel {
             if module.is_some_and(|module| module.is_empty() || !module.chars().all(named)) {
                 return Err(refused());
             }
-            if !LEVELS.contains(&level) {
+            if !LEVELS.iter().any(|known| known.eq_ignore_ascii_case(level)) {
                 return Err(refused());
             }
         }
@@ -87,7 +87,7 @@ mod tests {
 
     #[test]
     fn refuses_a_misspelt_level_instead_of_taking_it_for_a_module() {
-        for text in ["", "infoo", "INFO", "cosigner=loud", "=info", "info,", "a b=info"] {
+        for text in ["", "infoo", "NOTICE", "cosigner=loud", "=info", "info,", "a b=info"] {
             let refused = text.parse::<LogLevel>().unwrap_err().to_string();
             assert!(refused.starts_with(&format!("{text:?} is not a log level")), "{refused}");
         }

@@ -157,7 +157,8 @@ impl Cluster {
     pub(super) fn precommit(&self, height: i64) -> Signed {
         let mut signed = self.logged_precommit(height);
         for _ in 0..LOOKS_AT_LOGS {
-            if signed.total_ms.is_some() {
+            // Each cosigner writes its log at its own pace.
+            if signed.total_ms.is_some() && signed.shares_of.len() > 1 {
                 break;
             }
             std::thread::sleep(BETWEEN_LOOKS);

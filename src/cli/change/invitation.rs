@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::Path;
 use std::str::FromStr;
 
 use base64::Engine as _;
@@ -11,6 +12,7 @@ use sha2::{Digest as _, Sha256};
 use super::members;
 use crate::cli::{Failure, note, print};
 use crate::custody::Roster;
+use crate::fs::read_text;
 use crate::home::Home;
 use crate::node::roster_of;
 use crate::types::{CertificatePin, HostPort, MemberId, SetupHash};
@@ -19,6 +21,9 @@ const PREFIX: &str = "cosigner-1-";
 
 /// So many bytes of a hash tell a line that was cut or mistyped.
 const CHECK_BYTES: usize = 4;
+
+/// More than the longest invitation has, even if it is wrapped and quoted.
+const MAX_WORDS: usize = 500;
 
 /// Print the invitation with which a new machine joins this cluster
 ///
@@ -67,18 +72,32 @@ impl fmt::Display for Invitation {
 impl FromStr for Invitation {
     type Err = &'static str;
 
-    /// A mail program may have broken the line, or quoted it.
+    /// A mail program may have broken the line or quoted it, and other text may surround it.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        let text: String =
-            text.chars().filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c)).collect();
-        let text = text
-            .strip_prefix(PREFIX)
+        let (_, rest) = text
+            .split_once(PREFIX)
             .ok_or("this is no invitation: `cosigner invite` on a member prints one")?;
-        let invitation = BASE64.decode(text).ok().and_then(|bytes| decode(&bytes));
-        invitation.ok_or(
-            "the invitation is not whole: copy all of the line that `cosigner invite` has printed",
-        )
+
+        // The checksum shows after which word the invitation ends.
+        let mut encoded = String::new();
+        for word in rest.split_whitespace().take(MAX_WORDS) {
+            encoded.extend(word.chars().filter(|c| c.is_ascii_alphanumeric() || "-_".contains(*c)));
+            if let Some(invitation) = BASE64.decode(&encoded).ok().and_then(|bytes| decode(&bytes))
+            {
+                return Ok(invitation);
+            }
+        }
+        Err("the invitation is not whole: copy all of the line that `cosigner invite` has printed")
     }
+}
+
+/// For clap: an invitation, or a file that has one.
+pub(super) fn text_or_file(argument: &str) -> Result<Invitation, String> {
+    let path = Path::new(argument);
+    if !path.is_file() {
+        return argument.parse().map_err(str::to_owned);
+    }
+    read_text(path).map_err(|error| error.to_string())?.parse().map_err(str::to_owned)
 }
 
 fn decode(bytes: &[u8]) -> Option<Invitation> {
@@ -115,7 +134,11 @@ mod tests {
             Invitation { roster: Roster { name: SetupHash([3; 32]), members }, addresses };
         let line = invitation.to_string();
         let (first, second) = line.split_at(70);
-        for text in [line.clone(), format!("> \"{first}\r\n> {second}\".")] {
+        for text in [
+            line.clone(),
+            format!("Hello,\n{line}\nOn each new machine, run"),
+            format!("> \"{first}\r\n> {second}\"."),
+        ] {
             assert_eq!(text.parse(), Ok(invitation.clone()));
         }
         for end in 0..line.len() {

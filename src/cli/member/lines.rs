@@ -37,10 +37,11 @@ pub(in crate::cli) fn read_lines(text: &str) -> Result<Vec<MemberLine>, Failure>
     // Brackets belong to IPv6 addresses.
     let is_mark = |c: char| !c.is_ascii_alphanumeric() && !"[]".contains(c);
     let words = text.split_whitespace().map(|word| word.trim_matches(is_mark));
-    let mut words = words.filter(|word| !word.is_empty()).peekable();
+    let words: Vec<&str> = words.filter(|word| !word.is_empty()).collect();
+    let mut words = without_prose(&words).peekable();
     let mut lines: Vec<MemberLine> = Vec::new();
     while let Some(word) = words.next() {
-        let address: HostPort = word.parse().map_err(|_| not_a_line(word))?;
+        let address: HostPort = without_link(word).parse().map_err(|_| not_a_line(word))?;
         let mut pin = words.next().ok_or_else(|| lacks_certificate(&address))?.to_ascii_lowercase();
         if !pin.starts_with(PIN) {
             return Err(lacks_certificate(&address));
@@ -71,18 +72,49 @@ pub(in crate::cli) fn read_lines(text: &str) -> Result<Vec<MemberLine>, Failure>
     if lines.is_empty() { Err(Failure::usage("there is no line of a member")) } else { Ok(lines) }
 }
 
+/// Leaves out the words of `join`'s output, or of a mail, around the lines. A word that could be part of a line stays, so that
+/// a damaged line is refused.
+fn without_prose<'w>(words: &'w [&'w str]) -> impl Iterator<Item = &'w str> {
+    let has_line = words.iter().any(|word| word.to_ascii_lowercase().starts_with(PIN));
+    let mut missing_digits = 0;
+    words.iter().copied().filter(move |word| {
+        if word.to_ascii_lowercase().starts_with(PIN) {
+            missing_digits = (PIN.len() + HEX_DIGITS).saturating_sub(word.len());
+            return true;
+        }
+        if missing_digits > 0 {
+            missing_digits = missing_digits.saturating_sub(word.len());
+            return true;
+        }
+        let port = word.rsplit_once(':').map(|(_, port)| port);
+        !has_line
+            || port.is_some_and(|port| port.starts_with(|c: char| c.is_ascii_digit()))
+                && !is_time(word)
+    })
+}
+
+/// As in the date of a mail.
+fn is_time(word: &str) -> bool {
+    word.chars().all(|c| c.is_ascii_digit() || c == ':')
+}
+
+/// A chat program may have turned the address into a link.
+fn without_link(word: &str) -> &str {
+    word.rsplit_once("://").map_or(word, |(_, address)| address)
+}
+
 fn not_a_line(word: &str) -> Failure {
     // The file may be that of a key.
     let may_be_secret = word.len() >= 32 && !word.contains(['.', ':']);
     let word = if may_be_secret { "a long word".to_owned() } else { format!("{word:?}") };
     Failure::usage(format!(
-        "{word} is not an address: the line of a member is HOST:PORT sha256:…, as `cosigner member new` prints it"
+        "{word} is not an address: the line of a member is HOST:PORT sha256:…, as `cosigner join` or `cosigner member new` prints it"
     ))
 }
 
 fn lacks_certificate(address: &HostPort) -> Failure {
     Failure::usage(format!(
-        "{address} is not followed by a certificate, sha256:…: copy the whole line that `cosigner member new` has printed"
+        "{address} is not followed by a certificate, sha256:…: copy the whole line that `cosigner join` or `cosigner member new` has printed"
     ))
 }
 
@@ -109,6 +141,14 @@ mod tests {
             format!("> 10.0.0.1:2222\n> {a}\n>\n> [fd00::1]:2222\n> {b}"),
             format!("> 10.0.0.1:2222 {broken}\n> [FD00::1]:2222\u{a0}{}", b.to_uppercase()),
             format!("\"{}\", '{}',", expected[0], expected[1]),
+            format!(
+                "line    {}\nnumber  1234 5678 9012 3456 7890\nline    {}",
+                expected[0], expected[1]
+            ),
+            format!(
+                "At 10:15, Ann wrote:\ntcp://{}\nand <http://[fd00::1]:2222> {b}\nBye",
+                expected[0]
+            ),
             format!("- \u{201c}{}\u{201d}\n- `{}`.", expected[0], expected[1]),
         ] {
             assert_eq!(read(&text), expected, "{text}");
@@ -122,13 +162,13 @@ mod tests {
             (String::new(), "no line"),
             ("10.0.0.1:2222".to_owned(), "is not followed by a certificate"),
             (format!("{a} 10.0.0.1:2222"), "is not an address"),
-            (format!("Ann: 10.0.0.1:2222 {a}"), "\"Ann\" is not an address"),
+            (format!("10.0.0.1 {a}"), "is not an address"),
             ("QUJD".repeat(11), "a long word is not an address"),
             (format!("0.0.0.0:2222 {a}"), "is not an address"),
             (format!("10.0.0.1:2222 10.0.0.2:2222 {a}"), "10.0.0.1:2222 is not followed"),
             (format!("10.0.0.1:2222 {}", a.strip_suffix("aa").unwrap()), "64 hex digits"),
             (format!("10.0.0.1:2222 {a}a"), "64 hex digits"),
-            (format!("10.0.0.1:2222 {a} a"), "\"a\" is not an address"),
+            (format!("10.0.0.1:2222 {a} 10.0.0.2:2222"), "10.0.0.2:2222 is not followed"),
             (format!("10.0.0.1:2222 {a} 10.0.0.1:2222 {b}"), "two lines have the address"),
             (format!("10.0.0.1:2222 {a} 10.0.0.2:2222 {a}"), "the same certificate"),
             (format!("10.0.0.1:2222 {a} 10.0.0.1:2222 {a}"), "two lines have the address"),

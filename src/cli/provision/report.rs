@@ -1,5 +1,6 @@
 //! What the operator reads about new homes, whatever made them.
 
+use std::net::Ipv4Addr;
 use std::path::Path;
 
 use base64::Engine as _;
@@ -50,6 +51,8 @@ fn listening(ip: &str, host: &str, port: u16) -> String {
     let ip = match (host.contains(':'), ip) {
         (true, "127.0.0.1") => "[::1]",
         (true, _) => "[::]",
+        // A public address may belong to a NAT gateway, so that the node cannot listen on it.
+        (false, _) if host.parse::<Ipv4Addr>().is_ok_and(|host| host.is_private()) => host,
         _ => ip,
     };
     format!("{ip}:{port}")

@@ -134,6 +134,11 @@ pub(in crate::cli) fn read_state_file(
             "{shown}: longer than {LONGEST_FILE_BYTES} bytes, so it is not a state file"
         )));
     }
+    if json.trim().is_empty() {
+        return Err(Failure::usage(format!(
+            "{shown}: the state is empty. Check the file, or the command that was to print it"
+        )));
+    }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     let verify = |message: &[u8], signature: &[u8]| verifies(key, message, signature);
     let mark = read_state(dialect, &name, &json, chain, &verify).map_err(|why| {

@@ -159,6 +159,7 @@ impl<S: Sign> Link<S> {
                 () = &mut log_wait, if !logged => {
                     logged = true;
                     self.responder.connection_log.waiting();
+                    self.responder.forget_misfit();
                 }
             }
         }

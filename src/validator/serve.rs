@@ -61,6 +61,13 @@ impl<S: Sign> Responder<S> {
         Self { chain, address, signer, connection_log, rate_limiter, misfit }
     }
 
+    /// Another signer has the node's connection, and reports a mismatch if there still is one.
+    pub(super) fn forget_misfit(&mut self) {
+        if self.misfit.take().is_some() {
+            self.signer.misfit(&self.chain, None);
+        }
+    }
+
     /// Serves a connection that the validator uses, until it is lost.
     pub(super) async fn serve<R, W>(
         &mut self,

@@ -9,6 +9,7 @@ mod address;
 mod begin;
 mod bring_key;
 mod certificate;
+mod chain_table;
 mod change;
 mod check;
 mod completions;
@@ -74,7 +75,7 @@ Begin here:
 Exit codes: 0 done; 1 failed while running; 2 bad usage or configuration; 3 refused for safety."
 )]
 struct Cli {
-    /// The node's home: cosigner.toml, cluster.toml, keys/ and state/ [default: ~/.cosigner]
+    /// The node's home: cosigner.toml, cluster.toml, keys/ and state/ [default: ~/.cosigner, or else /var/lib/cosigner if only that exists]
     #[arg(long, global = true, env = "COSIGNER_HOME", value_name = "DIR")]
     home: Option<PathBuf>,
     #[command(subcommand)]
@@ -130,6 +131,9 @@ enum ConfigCommand {
     Check(check::Args),
     Show(show::Args),
 }
+
+/// The home of the package's systemd unit.
+const PACKAGED_HOME: &str = "/var/lib/cosigner";
 
 /// How long a node that ends waits for whoever reads its last log lines.
 const LAST_LINES: Duration = Duration::from_secs(1);
@@ -202,7 +206,9 @@ fn hide_memory() {
 
 fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let home = cli.home.filter(|home| !home.as_os_str().is_empty());
-    let home = || home_or_default(home);
+    // A command that creates a home never picks the package's by itself.
+    let is_creating = matches!(cli.command, Command::Init(_) | Command::Join(_));
+    let home = || home_or_default(home, is_creating);
     match cli.command {
         Command::SplitKey(args) => split_key::run(&args),
         Command::Init(args) => init::run(home, &args),
@@ -248,12 +254,24 @@ fn innermost(mut matches: &ArgMatches) -> &ArgMatches {
     matches
 }
 
-fn home_or_default(given: Option<PathBuf>) -> Result<Home, Failure> {
-    let default = || std::env::home_dir().map(|home| home.join(".cosigner"));
-    let path = given.or_else(default);
+fn home_or_default(given: Option<PathBuf>, is_creating: bool) -> Result<Home, Failure> {
+    let of_user = std::env::home_dir().map(|home| home.join(".cosigner"));
+    let packaged = (!is_creating).then(|| PathBuf::from(PACKAGED_HOME));
+    let path = given.or_else(|| default_home(of_user, packaged));
     let path =
         path.ok_or_else(|| Failure::usage("no home: give --home DIR, or set COSIGNER_HOME"))?;
     Ok(Home::new(&path))
+}
+
+/// The user's own home, unless only the packaged one exists.
+fn default_home(of_user: Option<PathBuf>, packaged: Option<PathBuf>) -> Option<PathBuf> {
+    // Another user may not look into the packaged home, and should be told so.
+    let is_in_use =
+        |path: &PathBuf| !matches!(Home::new(path).cosigner_toml().try_exists(), Ok(false));
+    if of_user.as_ref().is_some_and(|path| path.exists()) {
+        return of_user;
+    }
+    packaged.filter(is_in_use).or(of_user)
 }
 
 fn warn(warnings: &[String]) {
@@ -290,6 +308,20 @@ mod tests {
     fn other_programs_do_not_write_on_the_terminal() {
         let said = "down\x1b]0;title\x07\u{9b}2J\tsince\r1\n";
         assert_eq!(shown(said), "down ]0;title  2J\tsince 1\n");
+    }
+
+    #[test]
+    fn the_packaged_home_is_the_default_only_while_the_user_has_none() {
+        let root = tempfile::tempdir().unwrap();
+        let [of_user, packaged] = ["user", "packaged"].map(|name| root.path().join(name));
+        let chosen = || default_home(Some(of_user.clone()), Some(packaged.clone())).unwrap();
+
+        std::fs::create_dir(&packaged).unwrap();
+        assert_eq!(chosen(), of_user, "the packaged home is empty");
+        std::fs::write(packaged.join("cosigner.toml"), "").unwrap();
+        assert_eq!(chosen(), packaged);
+        std::fs::create_dir(&of_user).unwrap();
+        assert_eq!(chosen(), of_user);
     }
 
     /// The program and all its commands.

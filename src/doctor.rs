@@ -7,6 +7,7 @@ mod chain;
 mod cluster;
 mod disk;
 mod machine;
+mod signer_port;
 
 use serde::Serialize;
 
@@ -14,6 +15,7 @@ pub use chain::compare_with_chain;
 pub use cluster::{look_at_status, reach_members, refusing_members};
 pub use disk::look_at_disk;
 pub use machine::{lock_holder, look_at_machine};
+pub use signer_port::reach_nodes;
 
 /// How bad a finding is, the worst first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]

@@ -59,6 +59,6 @@ pub use control_socket::{
 };
 pub use cutover_watch::CutoverRpc;
 pub use error::NodeError;
-pub use reload::{Origin, Reload};
+pub use reload::{Origin, Reload, try_keys};
 pub use signals::survive_hangup;
 pub use start::run;

@@ -10,6 +10,7 @@ mod live;
 mod log;
 mod log_queue;
 mod metrics;
+mod overview;
 mod page;
 mod request_stats;
 mod server;
@@ -28,10 +29,10 @@ pub use server::serve;
 pub use source::Source;
 pub use status::ready::{NotReady, assess};
 pub use status::{
-    ChainCheckStatus, ChainStatus, ChangeStatus, Counts, Finding, GET_KEY, KeyFaultStatus,
-    LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus, MissingStatus,
-    RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus, ServiceCounts,
-    ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
+    ChainCheckStatus, ChainRow, ChainStatus, ChangeStatus, Counts, Finding, GET_KEY,
+    KeyFaultStatus, LastDenied, LastFailed, LastSignState, LastSigned, Level, MemberStatus,
+    MissingStatus, PendingAction, RawCounts, RawRefusal, RecoveryStatus, RefusalStatus, RpcStatus,
+    ServiceCounts, ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus, WatermarkStatus,
 };
 pub use view::View;
 

@@ -155,9 +155,14 @@ pub(super) fn chosen_key(
 }
 
 /// Approves the state that another member has. Returns whether there was one.
-pub(super) fn approve_proposed(home: &Home, yes: bool) -> Result<bool, Failure> {
+pub(super) fn approve_proposed(
+    home: &Home,
+    only: Option<&ChainId>,
+    yes: bool,
+) -> Result<bool, Failure> {
+    let request = only.cloned().map_or(BeginRequest::Show, BeginRequest::ShowChain);
     let ControlReply::Beginning(Beginning { chain, last, by, has_begun, unheard, .. }) =
-        ask(home, &ControlRequest::Begin(BeginRequest::Show))?
+        ask(home, &ControlRequest::Begin(request))?
     else {
         return Ok(false);
     };

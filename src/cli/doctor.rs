@@ -14,7 +14,7 @@ use super::state::now;
 use crate::config::{ChainCheck, NetworkWarning, Overrides, network_warnings};
 use crate::doctor::{
     Finding, Level, compare_with_chain, lock_holder, look_at_disk, look_at_machine, look_at_status,
-    reach_members,
+    reach_members, reach_nodes,
 };
 use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, check_beside, load,
@@ -22,6 +22,8 @@ use crate::home::{
 use crate::ops::{Status, VERSION};
 use crate::rollback::{BootRecordPlaces, check_disk_of};
 use crate::rpc::{RpcUrl, RpcUrls};
+use crate::types::ChainId;
+use crate::watermark::{self, KeyState};
 
 const HOME: &str = "home";
 const CHAIN: &str = "chain";
@@ -34,8 +36,8 @@ const STATUS: &str = "status";
 ///
 /// Run it before go-live, and whenever something is odd. Beside a running node it asks that node for what only
 /// the node knows. Checks the home as config check does, other members and their certificates, clocks, versions,
-/// what a synchronous write takes, file system and free space, swap, core dumps, and with --rpc the watermark
-/// against the chain. Says what to do about each finding, problems first.
+/// what a synchronous write takes, file system and free space, swap, core dumps, the node's signer port
+/// of a staged key, and with --rpc the watermark against the chain. Says what to do about each finding, problems first.
 ///
 /// Signs nothing, and writes nothing but a small file in state/ that it removes.
 #[derive(Debug, clap::Args)]
@@ -107,6 +109,11 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             let text = format!("chain {} has no `rpc`, so this cosigner does not look for another signer of its key", chain.id);
             Finding::warning(CHAIN, text, "set `rpc` in its [[chain]] on every cosigner: docs/chain-check.md")
         }));
+        let staged = staged_chains(home);
+        report.findings.extend(reach_nodes(
+            settings.validators.iter().filter(|node| staged.contains(&node.chain)),
+        ));
+
         let (chains, watermarks) = (&settings.chains, home.watermarks());
         let of_chains =
             chains.iter().filter_map(|chain| chain.rpc.as_ref()).flat_map(RpcUrls::iter);
@@ -115,6 +122,15 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         report.findings.extend(compared.flatten());
     }
     report.finish(args.json)
+}
+
+/// A cosigner dials no node of these chains, so nothing else would show a wrong address.
+fn staged_chains(home: &Home) -> Vec<ChainId> {
+    let stored = watermark::list(&home.watermarks()).into_iter().flatten().flatten();
+    stored
+        .filter(|stored| stored.record.state() == KeyState::Staged)
+        .map(|stored| stored.chain)
+        .collect()
 }
 
 fn status(home: &Home, args: &RunningArgs) -> Result<Status, Failure> {

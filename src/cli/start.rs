@@ -44,10 +44,17 @@ pub(super) struct Args {
     /// End at once when the process with this number ends, which has started this one
     #[arg(long, value_name = "PID", hide = true)]
     ends_with_parent: Option<i32>,
+    /// Only check that this key can be used, as a running cosigner does before a reload
+    #[arg(long = "try-key", value_name = "NAME", hide = true)]
+    try_keys: Vec<String>,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     survive_hangup();
+    if !args.try_keys.is_empty() {
+        let settings = Origin::read(home, args.overrides.overrides())?.settings()?;
+        return node::try_keys(home, &settings, &args.try_keys).map_err(Failure::failed);
+    }
     if let Some(parent) = args.ends_with_parent {
         // Fails only for signals that there are not.
         let _ = set_parent_process_death_signal(Some(Signal::KILL));

@@ -5,6 +5,8 @@ use std::io::{self, Write as _};
 use std::time::Duration;
 
 use super::Failure;
+use super::address::chain_id;
+use super::chain_table::ChainTable;
 use super::running::{Running, RunningArgs};
 use super::state::now;
 use crate::home::Home;
@@ -12,24 +14,32 @@ use crate::ops::{
     ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
     ServiceStatus, Status, ValidatorStatus,
 };
+use crate::types::ChainId;
+
+/// With more chains, only their overview is shown.
+const MAX_DETAILED_CHAINS: usize = 3;
 
 /// Time between two looks of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
 /// Show the cluster as this node sees it
 ///
-/// Shows the members, the leader, round-trip times, the watermark of each chain, and the validators that are connected.
+/// Shows the members, the leader, what is wrong or pending, and the chains, those with problems first.
 /// Asks the running node at its [ops] listen address.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner status --home /var/lib/cosigner
+  cosigner status --chain-id cosmoshub-4
   cosigner status --watch
   cosigner status --json")]
 pub(super) struct Args {
     /// Print the node's /status as it is
     #[arg(long)]
     json: bool,
+    /// Show the details of this chain only [default: those of all, if there are at most three]
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id, conflicts_with = "json")]
+    chain_id: Option<ChainId>,
     /// Print it again every second
     #[arg(long, conflicts_with = "json")]
     watch: bool,
@@ -42,7 +52,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     loop {
         let text = match args.json {
             true => format!("{}\n", running.text()?),
-            false => Screen(&running.status()?).to_string(),
+            false => screen(&running.status()?, args.chain_id.as_ref())?,
         };
         let clear = if args.watch { "\x1b[2J\x1b[H" } else { "" };
         let shown = format!("{clear}{}", super::shown(&text));
@@ -55,12 +65,37 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
 }
 
-/// This node, members, chains, validators.
-struct Screen<'s>(&'s Status);
+fn screen(status: &Status, chain: Option<&ChainId>) -> Result<String, Failure> {
+    let is_served = |id: &ChainId| status.chains.iter().any(|served| served.id == id.as_str());
+    match chain {
+        Some(id) if !is_served(id) => Err(Failure::usage(format!(
+            "this cosigner does not serve chain {id}; see `cosigner chain list`"
+        ))),
+        _ => Ok(Screen { status, chain }.to_string()),
+    }
+}
+
+/// This cosigner, the members, the chains and their nodes.
+struct Screen<'s> {
+    status: &'s Status,
+    /// The chain whose details were requested.
+    chain: Option<&'s ChainId>,
+}
+
+impl Screen<'_> {
+    fn is_detailed(&self, chain: &str) -> bool {
+        // A cosigner of an earlier release reports no overview.
+        let are_few = self.status.overview.len() <= MAX_DETAILED_CHAINS;
+        self.chain.map_or(are_few, |requested| requested.as_str() == chain)
+    }
+}
 
 impl Display for Screen<'_> {
     fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
-        let status = self.0;
+        let status = self.status;
+        if status.removed {
+            return status.findings.iter().try_for_each(|finding| writeln!(out, "{finding}"));
+        }
         let ready = if status.ready { "ready".to_owned() } else { status.not_ready.join(" ") };
         let Status { version, node_id, role, .. } = status;
         if status.members.is_empty() {
@@ -85,11 +120,16 @@ impl Display for Screen<'_> {
             let level = if finding.level == Level::Problem { "PROBLEM" } else { "WARNING" };
             writeln!(out, "\n{level}  {finding} ({})", finding.age(now().0 / 1000))?;
         }
-        status.chains.iter().try_for_each(|chain| put_chain(chain, out))?;
+        if status.overview.len() > 1 && self.chain.is_none() {
+            write!(out, "\n{}", ChainTable(&status.overview))?;
+        }
+        let mut detailed = status.chains.iter().filter(|chain| self.is_detailed(&chain.id));
+        detailed.try_for_each(|chain| put_chain(chain, out))?;
         if let Some(service) = &status.service {
             put_service(service, out)?;
         }
-        for ValidatorStatus { chain_id, address, state, .. } in &status.validators {
+        let nodes = status.validators.iter().filter(|node| self.is_detailed(&node.chain_id));
+        for ValidatorStatus { chain_id, address, state, .. } in nodes {
             writeln!(out, "\nvalidator {address}  {chain_id}  {state}")?;
         }
         Ok(())
@@ -150,7 +190,7 @@ fn members(status: &Status, out: &mut Formatter<'_>) -> fmt::Result {
     let leader = or(status.leader_id.map(|leader| leader.to_string()), "none");
     let margin = status.margin().map(|margin| format!("  {margin}")).unwrap_or_default();
     writeln!(out, "leader {leader}  term {}{margin}\n", status.term)?;
-    writeln!(out, "{:<8}{:<28}{:<12}{:>9}{:>8}", "MEMBER", "ADDRESS", "LINK", "RTT ms", "BEHIND")?;
+    writeln!(out, "{:<8}{:<28}{:<12}{:>9}", "MEMBER", "ADDRESS", "LINK", "RTT ms")?;
     for member in &status.members {
         let link = match (member.id == status.node_id, member.connected) {
             (true, _) => "this one",
@@ -160,9 +200,8 @@ fn members(status: &Status, out: &mut Formatter<'_>) -> fmt::Result {
             (false, false) => "down",
         };
         let rtt = or(member.rtt_ms.map(|rtt| format!("{rtt:.2}")), "-");
-        let lag = or(member.watermark_lag.map(|lag| lag.to_string()), "-");
         let (id, address) = (member.id, &member.address);
-        writeln!(out, "{id:<8}{address:<28}{link:<12}{rtt:>9}{lag:>8}")?;
+        writeln!(out, "{id:<8}{address:<28}{link:<12}{rtt:>9}")?;
     }
     Ok(())
 }

@@ -33,6 +33,13 @@ pub struct Vote {
     pub missed: bool,
 }
 
+impl Vote {
+    /// Whether a vote was due at this height, and its outcome is known.
+    pub fn is_known(&self) -> bool {
+        self.missed || !matches!(self.verdict.as_str(), "forgotten" | "not_reached" | "not_in_set")
+    }
+}
+
 impl Newest {
     pub(super) fn push(&mut self, event: &Event) {
         let what = match &event.what {

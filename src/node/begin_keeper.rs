@@ -23,6 +23,7 @@ use crate::custody::{ApprovedStates, BeginReplies, BeginReply, LastSigned, LateS
 use crate::fs::sync;
 use crate::history::History;
 use crate::home::Home;
+use crate::ops::PendingAction;
 use crate::signing::{ChainSnapshot, Input, Starting};
 use crate::types::{ChainId, KeyId, MemberId, PublicKey, Threshold};
 use crate::watermark::{KeyUse, Record, file_name, peek};
@@ -46,6 +47,8 @@ const LOOK_AT_THE_FILE: Duration = Duration::from_millis(10);
 pub enum BeginRequest {
     /// Which state have others approved, for a chain that waits here?
     Show,
+    /// The same for one chain.
+    ShowChain(ChainId),
     /// Keep comparing the approved state with this RPC until the key is activated, or with none.
     Watch(ChainId, Option<CutoverRpc>),
     /// The old signer has stopped for good after this.
@@ -116,6 +119,8 @@ pub(super) struct BeginKeeper {
     /// The highest [`Caller::number`] of a withdrawal. Used only under the lock of `approved`.
     withdrawn_by: AtomicU64,
     has_approval: Notify,
+    /// The inactive chains for which the operator of this cosigner has approved a state.
+    half_approved: watch::Sender<Vec<ChainId>>,
     /// The chains whose validators are not dialled: they could take this signer instead of the old one.
     pub(super) not_dialled: watch::Sender<BTreeSet<ChainId>>,
 }
@@ -159,6 +164,7 @@ impl BeginKeeper {
             approved: Mutex::default(),
             withdrawn_by: AtomicU64::new(0),
             has_approval: Notify::new(),
+            half_approved: watch::Sender::default(),
             not_dialled: watch::Sender::new(waiting),
         });
         tokio::spawn(Arc::clone(&keeper).run());
@@ -189,12 +195,30 @@ impl BeginKeeper {
                     }
                 }
             }
+            let approved = self.approved.lock().await;
+            let half_approved = chains.keys().filter(|chain| approved.unused(chain).is_some());
+            self.half_approved.send_replace(half_approved.cloned().collect());
+            drop(approved);
+
             let is_open = chains.values().any(waits) || !self.not_dialled.borrow().is_empty();
             tokio::select! {
                 () = self.has_approval.notified() => {}
                 () = sleep(LOOK_AGAIN), if is_open => {}
             }
         }
+    }
+
+    pub(super) fn pending(&self) -> Vec<PendingAction> {
+        let action = |chain: &ChainId| PendingAction {
+            chain_id: Some(chain.to_string()),
+            text: format!(
+                "`cosigner begin` is approved for chain {chain}, and the key is not active yet"
+            ),
+            remedy:
+                "run `cosigner approve` on other cosigners; if enough have approved, read the log"
+                    .to_owned(),
+        };
+        self.half_approved.borrow().iter().map(action).collect()
     }
 
     /// Begins a chain that waits, if the others are far enough.
@@ -275,7 +299,8 @@ impl BeginKeeper {
 
     pub(super) async fn request(&self, request: BeginRequest, caller: &Caller<'_>) -> ControlReply {
         let reply = match request {
-            BeginRequest::Show => Ok(self.show().await),
+            BeginRequest::Show => Ok(self.show(None).await),
+            BeginRequest::ShowChain(chain) => Ok(self.show(Some(&chain)).await),
             BeginRequest::Watch(chain, rpc) => self.watch(chain, rpc).await,
             BeginRequest::Approve(chain, last) => self.approve(chain, last, caller).await,
             BeginRequest::Withdraw => Ok(self.withdraw(caller).await),
@@ -284,8 +309,10 @@ impl BeginKeeper {
     }
 
     /// The highest state that another member has approved, for the first chain that has one.
-    async fn show(&self) -> ControlReply {
-        for (chain, own) in self.chains().await.into_iter().flatten().filter(|(_, own)| waits(own))
+    async fn show(&self, only: Option<&ChainId>) -> ControlReply {
+        let chains = self.chains().await.into_iter().flatten();
+        for (chain, own) in
+            chains.filter(|(chain, own)| waits(own) && only.is_none_or(|only| only == chain))
         {
             let replies = self.ask_holders(&chain, &own).await;
             if let Some(last) = replies.highest_approved(own.record.as_ref()).cloned() {

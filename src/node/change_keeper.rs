@@ -4,17 +4,19 @@
 //! does for itself what `member add`, `certificate accept`, `reshare` and `member remove` would: what others say only tells it when.
 //!
 //! - `calls`: what members ask each other.
+//! - `mistakes`: valid changes that the operator cannot have meant.
 //! - `steps`: the next step, once in a while.
 //! - `welcome`: what a new machine is told.
 
 mod calls;
+mod mistakes;
 mod steps;
 mod welcome;
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
@@ -73,6 +75,7 @@ pub(super) struct ChangeKeeper {
     /// Held while the approval changes, or something is done because of it.
     acting: Mutex<()>,
     is_leading: AtomicBool,
+    is_removed: AtomicBool,
     /// What the change waits for.
     pub(super) status: watch::Sender<Option<ChangeStatus>>,
 }
@@ -114,7 +117,7 @@ pub fn check_change(
             Role::Joins => {}
             Role::Replaces if member == me && certificates.present(me) != Some(certificate) => {
                 return Err(format!(
-                    "another machine is to take the place of this one, member {me}: stop it for good"
+                    "another machine is to take the place of this one, member {me}. If that is intended, stop it for good"
                 ));
             }
             Role::Replaces if change.thresholds.len() < list.keys().len() => {
@@ -169,10 +172,16 @@ impl ChangeKeeper {
             parts,
             acting: Mutex::default(),
             is_leading: AtomicBool::new(false),
+            is_removed: AtomicBool::new(false),
             status: watch::Sender::new(None),
         });
         tokio::spawn(Arc::clone(&keeper).carry_out());
         keeper
+    }
+
+    /// Whether this member has left the cluster while this process was running.
+    pub(super) fn is_removed(&self) -> bool {
+        self.is_removed.load(Ordering::SeqCst)
     }
 
     pub(super) async fn request(&self, request: ChangeRequest) -> ControlReply {
@@ -227,12 +236,17 @@ impl ChangeKeeper {
     async fn approve(&self, change: Change) -> Result<ControlReply, String> {
         self.check(&change).await?;
         self.check_releases(&change).await?;
+        if self.change().is_none() {
+            self.check_mistakes(&change).await?;
+        }
         let _acting = self.acting.lock().await;
         let before = self.approval.borrow().clone();
         if before.as_ref().is_some_and(|it| it.change != change) {
             return Err("another change is approved here: `cosigner approve` shows it, and `cosigner approve --withdraw` takes that back".to_owned());
         }
-        info!(?change, "a change is approved");
+        let machines: Vec<&str> = change.machines.iter().map(|it| it.address.as_str()).collect();
+        let leaving: Vec<u16> = change.leaving.iter().map(|member| member.get()).collect();
+        info!(?machines, ?leaving, "a change is approved");
         let changed = before.is_none();
         let new = Approval { change, is_before_first_start: false, validators: Validators::new() };
         self.store(before.or(Some(new))).await?;

@@ -46,6 +46,9 @@ impl Observer {
             self.note_faults(&engine.snapshot.faults);
             let view = self.source.view_of(Some(&engine));
             self.observed.send_modify(|observed| observed.timeline.note(&view));
+            view.own()
+                .into_iter()
+                .for_each(|own| self.source.keepers.reloader.note_failing_keys(own));
             self.source.chains.values().for_each(|facts| facts.watched.take_turn(&view));
         }
     }

@@ -4,10 +4,12 @@
 //! process starts anew in place, with the same process id. For the disk that is a restart like any other.
 //!
 //! - `changes`: what differs, and whether a start would take it.
+//! - `keys`: whether the next process can open the keys.
 //! - `members`: the members of a cluster start anew one after the other.
 //! - `origin`: the next process gets the settings that were checked, and goes back to the present ones if it cannot start.
 
 mod changes;
+mod keys;
 mod members;
 mod origin;
 
@@ -22,8 +24,10 @@ use tracing::{info, warn};
 
 use super::control_socket::ControlReply;
 use super::status_source::StatusSource;
+use crate::ops::{PendingAction, Status};
 use crate::types::ChainId;
 use changes::{Changes, InUse};
+pub use keys::try_keys;
 pub(super) use members::{Members, ReloadCall};
 pub use origin::Origin;
 pub(super) use origin::SettingsText;
@@ -53,6 +57,8 @@ enum State {
         /// The chains for which the others must be able to sign meanwhile.
         chains: BTreeSet<ChainId>,
         what: String,
+        /// The other cosigners cannot do without this one yet.
+        is_waiting: bool,
     },
 }
 
@@ -65,13 +71,36 @@ pub(super) struct Reloader {
     members: Option<Members>,
     /// Whether it is about to start anew, as the other members are told.
     wants_turn: Arc<AtomicBool>,
+    /// The names of the keys that do not work now.
+    failing_keys: watch::Sender<BTreeSet<String>>,
 }
 
 impl Reloader {
     pub(super) fn new(origin: &Origin, members: Option<Members>) -> Self {
         let state = origin.refusal().map_or(State::InForce, |why| State::Refused(why.to_owned()));
         let in_use = Arc::new(InUse::of(origin));
-        Self { in_use, state: watch::Sender::new(state), members, wants_turn: Arc::default() }
+        Self {
+            in_use,
+            state: watch::Sender::new(state),
+            members,
+            wants_turn: Arc::default(),
+            failing_keys: watch::Sender::default(),
+        }
+    }
+
+    pub(super) fn note_failing_keys(&self, own: &Status) {
+        self.failing_keys.send_replace(keys::failing_keys(own));
+    }
+
+    pub(super) fn pending(&self) -> Option<PendingAction> {
+        let State::Due { what, is_waiting: true, .. } = self.state.borrow().clone() else {
+            return None;
+        };
+        Some(PendingAction {
+            chain_id: None,
+            text: format!("a reload {what}"),
+            remedy: "it continues by itself; `cosigner reload --force` does not wait".to_owned(),
+        })
     }
 
     /// Reads the home again. If a start would take what has changed, this process starts anew as soon as the others can do without it.
@@ -97,7 +126,7 @@ impl Reloader {
                 let what = format!("changed: {}", changes.names());
                 let chains =
                     if reload == Reload::Forced { BTreeSet::new() } else { changes.chains };
-                State::Due { chains, what }
+                State::Due { chains, what, is_waiting: false }
             }
             Err(why) => refused(why),
         };
@@ -146,7 +175,8 @@ impl Reloader {
 
     async fn changes(&self) -> Result<Option<Changes>, String> {
         let (in_use, list) = (Arc::clone(&self.in_use), self.members.as_ref().map(Members::list));
-        let changes = spawn_blocking(move || in_use.changes(list.as_deref()));
+        let failing_keys = self.failing_keys.borrow().clone();
+        let changes = spawn_blocking(move || in_use.changes(list.as_deref(), &failing_keys));
         changes.await.map_err(|why| why.to_string())?
     }
 }
@@ -159,12 +189,12 @@ fn refused(why: String) -> State {
 impl State {
     /// Returns whether that is new.
     fn waits_for(&mut self, why: String) -> bool {
-        let Self::Due { what, .. } = self else { return false };
+        let Self::Due { what, is_waiting, .. } = self else { return false };
         if *what == why {
             return false;
         }
         info!("reload {why}");
-        *what = why;
+        (*what, *is_waiting) = (why, true);
         true
     }
 }

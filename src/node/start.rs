@@ -310,7 +310,7 @@ impl Node {
             disk_free: watch_disk(home),
             peer_id: self.peer_id.clone(),
             observed: observed.subscribe(),
-            change: keepers.changes.as_ref().map(|it| it.status.subscribe()),
+            keepers: keepers.clone(),
         };
         tokio::spawn(Observer::new(source.clone(), observed).run());
         let (drain, drain_calls) = DrainCalls::new();

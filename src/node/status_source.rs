@@ -12,15 +12,16 @@ use tokio::time::timeout;
 
 use super::chains::KeyFacts;
 use super::clock::wall;
+use super::control_socket::Keepers;
 use super::drain::with_findings;
 use super::event::{EngineStatus, Event};
 use super::explainer::Explainer;
 use super::service::Service;
 use crate::history::{Explanation, Missed, Vote};
 use crate::ops::{
-    Answered, ChainStatus, KeyFaultStatus, MemberStatus, MissingStatus, RecoveryStatus, Sample,
-    Source, Status, Timeline, VERSION, ValidatorStatus, View, WatermarkStatus, assess, judge,
-    refusal_status,
+    Answered, ChainStatus, KeyFaultStatus, MemberStatus, MissingStatus, PendingAction,
+    RecoveryStatus, Sample, Source, Status, Timeline, VERSION, ValidatorStatus, View,
+    WatermarkStatus, assess, judge, refusal_status,
 };
 use crate::protocol::Misbehaviour;
 use crate::raft::{Raft, Role};
@@ -45,8 +46,7 @@ pub(super) struct StatusSource {
     pub(super) explainer: Explainer,
     /// What is left for this user on the disk of the home, in bytes.
     pub(super) disk_free: watch::Receiver<Option<u64>>,
-    /// What the change that is approved here waits for; `None` for a node alone.
-    pub(super) change: Option<watch::Receiver<Option<crate::ops::ChangeStatus>>>,
+    pub(super) keepers: Keepers,
     /// What `noise://` validators know this signer by.
     pub(super) peer_id: Option<String>,
     pub(super) observed: watch::Receiver<Observed>,
@@ -150,7 +150,10 @@ impl StatusSource {
             raft_failed: leadership.and_then(|leadership| leadership.failed),
             peer_id: self.peer_id.clone(),
             disk_free_bytes: *self.disk_free.borrow(),
-            change: self.change.as_ref().and_then(|it| it.borrow().clone()),
+            change: self.keepers.changes.as_ref().and_then(|it| it.status.borrow().clone()),
+            pending: self.pending(),
+            removed: self.is_removed(),
+            overview: Vec::new(),
             findings: Vec::new(),
         };
         assess(&mut status);
@@ -167,6 +170,22 @@ impl StatusSource {
     pub(super) fn address_of(&self, member: MemberId) -> Option<String> {
         let cluster = self.cluster.as_ref()?.borrow();
         Some(cluster.members().get(&member)?.address.clone())
+    }
+
+    /// What an operator has started on this cosigner, and is not finished yet.
+    fn pending(&self) -> Vec<PendingAction> {
+        let Keepers { begins, shares, reloader, .. } = &self.keepers;
+        let imports = shares.iter().flat_map(|shares| shares.chains_with_shard());
+        let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| PendingAction {
+            chain_id: Some(chain.to_string()),
+            text: format!("the key of chain {chain} is imported, but not on all cosigners yet"),
+            remedy: "run the same command on the others, each with its own file, before this cosigner restarts".to_owned(),
+        });
+        imports.chain(begins.pending()).chain(reloader.pending()).collect()
+    }
+
+    fn is_removed(&self) -> bool {
+        self.keepers.changes.as_ref().is_some_and(|changes| changes.is_removed())
     }
 
     /// What brings a key to this member, where the others have one already.

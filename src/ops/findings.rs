@@ -49,6 +49,13 @@ fn all_findings(view: &View) -> Vec<Finding> {
             Finding::warning("not_alive", text, "read its log, then restart it").problem_if(true),
         ];
     };
+    // Everything else follows from this, and its remedies would be wrong.
+    if own.removed {
+        let text = "this cosigner was removed from the cluster";
+        let remedy =
+            "run `systemctl disable --now cosigner`, and delete its home directory and its backups";
+        return vec![Finding::warning("removed", text, remedy)];
+    }
     let mut findings = reasons::findings(view, own);
     findings.extend(members::findings(view, own));
     for chain in &own.chains {

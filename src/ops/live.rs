@@ -15,6 +15,7 @@ use futures_util::stream::{self, Stream, StreamExt as _};
 use serde_json::json;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, watch};
 
+use super::overview::overview;
 use super::source::Source;
 use super::status::{Level, Status};
 use super::view::View;
@@ -123,6 +124,7 @@ fn messages(view: &View) -> BTreeMap<String, String> {
         "now": view.now.0,
         "level": concerns.first().map_or(Level::Well, |worst| worst.level),
         "concerns": concerns,
+        "overview": overview(view),
         "margin": view.own().and_then(Status::margin),
         "members": view.members.iter().map(member).collect::<Vec<_>>(),
     });

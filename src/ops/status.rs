@@ -47,6 +47,15 @@ pub struct Status {
     /// What the change that is approved here waits for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub change: Option<ChangeStatus>,
+    /// Other actions that an operator has started on this cosigner, and that are not finished.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pending: Vec<PendingAction>,
+    /// The other cosigners have removed this one from the cluster.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub removed: bool,
+    /// One row for each chain, the worst first. Earlier releases do not report it.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub overview: Vec<ChainRow>,
     /// How a member without a key gets one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub get_key: Option<String>,
@@ -74,6 +83,36 @@ pub struct Status {
 pub struct ChangeStatus {
     pub text: String,
     pub remedy: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PendingAction {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub chain_id: Option<String>,
+    pub text: String,
+    pub remedy: String,
+}
+
+/// One chain as the whole cluster knows it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChainRow {
+    pub chain_id: String,
+    /// The level of its worst finding.
+    pub level: Level,
+    /// The words of its findings, the worst first.
+    pub findings: Vec<String>,
+    /// The state of its key on this cosigner, in words.
+    pub state: String,
+    /// The height of the highest watermark.
+    pub height: Option<i64>,
+    /// How many cosigners can sign now.
+    pub able: usize,
+    pub threshold: u16,
+    /// Whether any cosigner is connected to a node of the chain.
+    pub node_connected: bool,
+    /// Of the last 100 heights, those whose outcome is known.
+    pub votes: usize,
+    pub missed_votes: usize,
 }
 
 #[derive(Clone, Debug, Serialize, Deserialize)]

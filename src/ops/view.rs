@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use super::overview::overview;
 use super::status::{ChainStatus, Finding, Status};
 use crate::history::Vote;
 use crate::types::{MemberId, UnixMillis};
@@ -29,7 +30,8 @@ impl View {
 
     /// The status of this member, with the findings.
     pub fn into_status(mut self) -> Option<Status> {
-        Some(Status { findings: self.findings, ..self.members.remove(&self.me)?.ok()? })
+        let overview = overview(&self);
+        Some(Status { findings: self.findings, overview, ..self.members.remove(&self.me)?.ok()? })
     }
 
     /// What the members have said, this one included.

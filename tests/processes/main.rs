@@ -78,6 +78,7 @@ mod ops {
     pub mod metrics;
     pub mod monitoring;
     pub mod reload;
+    pub mod several_chains;
     pub mod systemd;
     pub mod told;
 }

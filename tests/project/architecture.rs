@@ -239,7 +239,7 @@ const PROGRAM: [Module; 24] = [
     Module {
         name: "doctor",
         holds: "what is unfit about a machine, a disk, a cluster or a chain's watermark; changes nothing",
-        uses: &["protocol", "peer", "rpc", "ops", "config"],
+        uses: &["protocol", "peer", "validator", "rpc", "ops", "config"],
     },
     Module {
         name: "cli",

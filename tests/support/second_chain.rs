@@ -110,3 +110,21 @@ impl Second {
         assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
     }
 }
+
+/// Adds chains with new keys to the homes of a stopped 2-of-n cluster. Returns a node for each.
+pub fn add_chains(cluster: &Cluster, chains: &[&str]) -> Vec<Asker> {
+    let homes: Vec<&str> =
+        cluster.ids().into_iter().map(|id| cluster.home(id).to_str().unwrap()).collect();
+    let add = |chain: &&str| {
+        let file = cluster.directory().join(format!("{chain}.json"));
+        key::write_throwaway(&file);
+        let mut node = Asker::listen_for(chain);
+        node.verify_with(key::public_of(&file));
+
+        let split = ["split-key", "--chain-id", chain, "--threshold", "2", "--never-signed"];
+        let more = ["--key-file", file.to_str().unwrap(), "--validator", &node.address(), "--join"];
+        told(cluster.home(1), &[&split[..], &more, &homes].concat(), "");
+        node
+    };
+    chains.iter().map(add).collect()
+}

@@ -1,14 +1,16 @@
 //! `approve`, and the question that `propose` asks, too.
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use super::{ask, members};
+use crate::cli::address::chain_id;
 use crate::cli::{Failure, begin, note, print};
 use crate::custody::{Change, Machine, Role};
 use crate::home::{Home, KnownMembers};
 use crate::node::{ChangeRequest, ControlReply, Withdrawal};
-use crate::types::{Cluster, members_and_verb};
+use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 
 /// What is read of an answer, in bytes.
 const LONGEST_ANSWER: u64 = 256;
@@ -31,6 +33,9 @@ With --withdraw: 3 if a move cannot be broken off. 0 is no permission to start a
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     answers: Answers,
+    /// Approve only what was proposed for this chain
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id, conflicts_with_all = ["number", "withdraw"])]
+    chain_id: Option<ChainId>,
     /// Take the approval of this member back. Says for each chain whether its old signer may be started again
     #[arg(long, conflicts_with_all = ["number", "yes"])]
     withdraw: bool,
@@ -51,8 +56,15 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         return withdraw(home);
     }
     let known = members(home)?;
-    if args.answers.number.is_empty() && begin::approve_proposed(home, args.answers.yes)? {
+    if args.answers.number.is_empty()
+        && begin::approve_proposed(home, args.chain_id.as_ref(), args.answers.yes)?
+    {
         return Ok(());
+    }
+    if let Some(chain) = &args.chain_id {
+        return Err(Failure::usage(format!(
+            "nothing to approve for chain {chain}: no reachable cosigner has a pending proposal"
+        )));
     }
     let ControlReply::Proposed { change, by } = ask(home, ChangeRequest::Show)? else {
         return Err(Failure::failed("the node names no change"));
@@ -103,10 +115,25 @@ pub(super) fn approve(
     if strange.is_empty() && !answers.yes && !is_confirmed("Approve it?")? {
         return Err(Failure::refused("nothing was approved"));
     }
+    let mut missing = change.approvers(&known.cluster, &BTreeSet::new());
+    missing.retain(|member| *member != known.me && !change.is_new(*member));
+    // Before this approval, which may complete the change at once.
+    if let Ok(ControlReply::Proposed { change: proposed, by }) = ask(home, ChangeRequest::Show)
+        && proposed == change
+    {
+        missing.retain(|member| !by.contains(member));
+    }
+
     ask(home, ChangeRequest::Approve(change))?;
-    print(
-        "approved. It is carried out when all have run `cosigner approve`, and run; `cosigner status` says who is missing\n",
-    )
+    print(&approved(&missing))
+}
+
+fn approved(missing: &BTreeSet<MemberId>) -> String {
+    if missing.is_empty() {
+        return "approved by all. The change is starting; `cosigner status` shows its progress\n"
+            .to_owned();
+    }
+    format!("approved. Waiting for {}: run `cosigner approve` there\n", name_members(missing))
 }
 
 /// The program compares, not the eye. Whoever proposes a machine of his own cannot make it have the number of the true one.
@@ -149,13 +176,14 @@ fn described(change: &Change, list: &Cluster) -> String {
     let mut text = String::new();
     // Writing to a String does not fail.
     for Machine { member, role, address, .. } in &change.machines {
+        let present = list.members().get(member).map_or("", |it| &it.address);
         let _ = match role {
             Role::Joins => {
                 writeln!(text, "  {address} joins as member {member}, and gets a share of each key")
             }
             Role::Replaces => writeln!(
                 text,
-                "  {address} takes the place of member {member}, and gets its shares. The former machine must never run again"
+                "  {address} takes the place of member {member} ({present}), and gets its shares. The former machine must never run again"
             ),
             Role::Renews => writeln!(
                 text,
@@ -181,6 +209,12 @@ fn described(change: &Change, list: &Cluster) -> String {
         let n = holders.count().saturating_add(wish.with.len());
         let _ =
             writeln!(text, "  chain {chain}: {t} of {n} sign then, now {} of {}", now.t(), now.n());
+        if usize::from(*t) == n {
+            let _ = writeln!(
+                text,
+                "  WARNING: chain {chain} then stops signing whenever any cosigner is offline"
+            );
+        }
     }
     text
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
-use super::invitation::Invitation;
+use super::invitation::{Invitation, text_or_file};
 use crate::cli::address::host_port;
 use crate::cli::member::{MemberLine, forget_new_identity, make_identity, new_identity, place_of};
 use crate::cli::provision::{check_absent, write_joining};
@@ -29,8 +29,7 @@ const EXPLAIN_AGAIN: Duration = Duration::from_secs(60);
 /// How often they are asked again for those that are missing, once more than half have answered.
 const LAST_CALLS: u32 = 3;
 
-/// The home and the user of the package's unit.
-const SERVICE_HOME: &str = "/var/lib/cosigner";
+/// The user of the package's unit.
 const SERVICE_USER: &str = "cosigner";
 
 /// Make this machine a member of the cluster that has invited it
@@ -51,8 +50,8 @@ pub(in crate::cli) struct Args {
     /// Where the other members reach this machine
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     address: HostPort,
-    /// What `cosigner invite` has printed on a member
-    #[arg(value_name = "INVITATION")]
+    /// What `cosigner invite` has printed on a member, or a file with it
+    #[arg(value_name = "INVITATION", value_parser = text_or_file)]
     invitation: Invitation,
 }
 
@@ -118,8 +117,8 @@ fn wait_for_members(
         let replies = ask_for_welcomes(&list, me, identity).map_err(Failure::failed)?;
         if explained.elapsed() > EXPLAIN_AGAIN {
             let whys: String = replies
-                .values()
-                .filter_map(|it| Some(format!("\n  {}", shown(it.as_ref().err()?))))
+                .iter()
+                .filter_map(|(member, reply)| Some(why_waiting(*member, reply.as_ref().err()?)))
                 .collect();
             note(format_args!(
                 "Still waiting. Members refuse this machine until all have approved it.{whys}"
@@ -145,6 +144,14 @@ fn wait_for_members(
         }
         std::thread::sleep(ASK_AGAIN);
     }
+}
+
+/// A member that has not approved this machine rejects its certificate with a TLS alert.
+fn why_waiting(member: MemberId, error: &str) -> String {
+    if error.contains("fatal alert") {
+        return format!("\n  member {member} is running, and has not accepted this machine yet");
+    }
+    format!("\n  {}", shown(error))
 }
 
 /// The members of the invitation and this machine, which does not know its number yet: the others know it by its certificate.
@@ -224,7 +231,7 @@ fn common_validators(welcomes: &BTreeMap<MemberId, Welcome>, own: &HostPort) -> 
 
 /// Root has made the home of the package's unit, which runs as another user.
 fn give_to_service(home: &Path) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() || home != Path::new(SERVICE_HOME) {
+    if !rustix::process::geteuid().is_root() || home != Path::new(crate::cli::PACKAGED_HOME) {
         return Ok(());
     }
     let ids = |line: &str| match line.split(':').collect::<Vec<_>>().as_slice() {

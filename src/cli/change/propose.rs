@@ -3,10 +3,12 @@
 use super::approve::{Answers, approve};
 use super::members;
 use crate::cli::certificate::next_or_new;
+use crate::cli::failure::Exit;
 use crate::cli::leader::member;
 use crate::cli::member::{MemberLine, read_lines, text_of};
 use crate::cli::{Failure, note, print};
 use crate::custody::{Change, Machine, Role};
+use crate::fs::remove_secret;
 use crate::home::{Home, KnownMembers, MemberChange, NewMember};
 use crate::node::{check_change, list_for, roster_of};
 use crate::types::{Cluster, MemberId};
@@ -29,8 +31,8 @@ Exit codes: 0 proposed; 1 no node runs; 2 it cannot be carried out; 3 a number i
     group = clap::ArgGroup::new("what").required(true).multiple(true)
 )]
 pub(in crate::cli) struct Args {
-    /// A machine that joins, by its line or a file with lines; may be repeated
-    #[arg(long, value_name = "LINE|FILE", group = "what")]
+    /// A machine that joins: what `cosigner join` has printed, or a file with it; may be repeated. New member IDs follow the order of the addresses
+    #[arg(long, value_name = "LINE|FILE", num_args = 1.., group = "what")]
     add: Vec<String>,
     /// A member that leaves; may be repeated
     #[arg(long, value_name = "ID", value_parser = member, group = "what")]
@@ -55,6 +57,20 @@ fn replacement(text: &str) -> Result<(MemberId, String), String> {
 }
 
 pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let next_certificate = home.next_certificate_key();
+    let creates_certificate = args.certificate && !next_certificate.exists();
+
+    let proposed = propose(home, args);
+    // After any other failure, the running cosigner may have taken the approval.
+    let is_rejected = proposed.as_ref().is_err_and(|failure| failure.exit != Exit::Failed);
+    if creates_certificate && is_rejected {
+        remove_secret(&next_certificate)
+            .map_err(Failure::could_not("remove", &next_certificate))?;
+    }
+    proposed
+}
+
+fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
     let known = members(home)?;
     home.check_writer().map_err(Failure::refused)?;
     let list = list_for(home, !args.add.is_empty()).map_err(Failure::usage)?;

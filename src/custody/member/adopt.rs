@@ -17,6 +17,11 @@ const EARLIER_STATE: &str = "an earlier run has made the shares, above the state
      since, stop all cosigners and run `cosigner state import` on each before they sign";
 
 impl<P: Peers, V: Vault> Member<P, V> {
+    /// The chains for which this member has a shard in memory.
+    pub fn chains_with_shard(&self) -> Vec<ChainId> {
+        lock(&self.shards).keys().cloned().collect()
+    }
+
     /// Takes this member's shard. If it is the last one, all members get shares of the key, and its watermark
     /// begins above what any of them knows to be signed. A run that was begun before and not finished is
     /// finished.

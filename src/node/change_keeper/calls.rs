@@ -114,7 +114,7 @@ impl ChangeKeeper {
     pub(super) async fn let_validators_go(&self) {
         if self.list().await.is_ok_and(|list| !list.signers().contains(&self.parts.me)) {
             let control = &self.parts.control;
-            if control.any_connected() {
+            if !self.is_removed.swap(true, Ordering::SeqCst) {
                 info!("this member has left: letting the validators go. Stop it for good");
             }
             control.shut_down();

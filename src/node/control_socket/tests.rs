@@ -29,11 +29,19 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         writing: Arc::default(),
     };
     let (memory, _) = Memory::new(History::default(), Handle::current());
+    let events = unbounded_channel().0;
+    fs::write(home.cosigner_toml(), "").unwrap();
+    let reloader =
+        Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
+    let begins = BeginKeeper::start(me, home, [].iter(), &events, &History::default(), None);
+    let checker = ChainChecker::start(me, std::iter::empty(), &events, &History::default(), None);
+    let keepers =
+        Keepers { certificates: Some(certificates), ..Keepers::alone(begins, checker, reloader) };
     let node = StatusSource {
         me,
         cluster: Some(watch::Sender::new(cluster).subscribe()),
         chains: Arc::new(BTreeMap::new()),
-        events: unbounded_channel().0,
+        events,
         control: Control::new(),
         raft: watch::channel(None).1,
         service: None,
@@ -41,27 +49,11 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         explainer: Explainer { me, memory, others: None },
         disk_free: watch::channel(None).1,
         peer_id: None,
-        change: None,
+        keepers: keepers.clone(),
         observed: watch::channel(Default::default()).1,
     };
-    fs::write(home.cosigner_toml(), "").unwrap();
-    let reloader =
-        Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
-    let begins = BeginKeeper::start(me, home, [].iter(), &node.events, &History::default(), None);
-    let checker =
-        ChainChecker::start(me, std::iter::empty(), &node.events, &History::default(), None);
-    ControlSocket::open(
-        home,
-        ControlHandler {
-            node,
-            keepers: Keepers {
-                certificates: Some(certificates),
-                ..Keepers::alone(begins, checker, reloader)
-            },
-            drain: unbounded_channel().0,
-        },
-    )
-    .unwrap()
+    ControlSocket::open(home, ControlHandler { node, keepers, drain: unbounded_channel().0 })
+        .unwrap()
 }
 
 /// As a command asks.

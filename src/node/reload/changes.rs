@@ -1,12 +1,14 @@
 //! What a start would find other than this process has found, and whether it would start with that.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
+use super::keys::check_keys;
 use super::origin::{Origin, SettingsText, check_program};
-use crate::backend::{Backends, Source};
-use crate::config::{KeySource, KeysSecret, Overrides, Settings};
+use crate::config::{KeysSecret, Overrides, Settings};
 use crate::home::{Home, check_beside, read_keys_secret};
 use crate::node::listen;
 use crate::service::Identity;
@@ -68,7 +70,11 @@ impl InUse {
     }
 
     /// Reads the home. `list` is the member list in use. The error is what `config check` says, or names what cannot change.
-    pub(super) fn changes(&self, list: Option<&Cluster>) -> Result<Option<Changes>, String> {
+    pub(super) fn changes(
+        &self,
+        list: Option<&Cluster>,
+        failing_keys: &BTreeSet<String>,
+    ) -> Result<Option<Changes>, String> {
         let home = &self.home;
         let present = home.settings_in(&self.text, &self.overrides).map_err(text)?;
         let next_text = home.settings_text().map_err(text)?;
@@ -89,6 +95,7 @@ impl InUse {
         check_program()?;
         check_secrets(&next)?;
         check_ports(&present, &next)?;
+        check_keys(home, &present, (&next, &next_text), failing_keys)?;
         let chains = next.chains.into_iter().map(|chain| chain.id).collect();
         Ok(Some(Changes { text: next_text, chains, names }))
     }
@@ -125,13 +132,6 @@ fn check_secrets(next: &Settings) -> Result<(), String> {
         Some(secret) => drop(read_keys_secret(secret, "").map_err(text)?),
         None => {}
     }
-    for chain in &next.chains {
-        // A token or AWS KMS is in use by this process, and is asked again as long as it fails.
-        if let KeySource::Whole(source @ Source::File(_)) = &chain.key {
-            let opened = Backends::default().open(source, chain.public_key.as_ref());
-            opened.map_err(|why| format!("the key of chain {}: {why}", chain.id))?;
-        }
-    }
     let tls = next.service.as_ref().and_then(|service| service.tls.as_ref());
     tls.map_or(Ok(()), |tls| Identity::read(&tls.certificate, &tls.key).map(drop).map_err(text))
 }
@@ -147,6 +147,14 @@ fn check_ports(present: &Settings, next: &Settings) -> Result<(), String> {
         ];
         all.into_iter().filter_map(|(what, address)| Some((what, address?)))
     };
+    // A start waits for an address that the machine does not have yet. In a reload it is a mistake.
+    for (what, address) in ports(next).filter(|port| ports(present).all(|own| own != *port)) {
+        let bound = TcpListener::bind((address.ip(), 0));
+        if bound.is_err_and(|error| error.kind() == ErrorKind::AddrNotAvailable) {
+            return Err(format!("{what}: {} is not an address of this machine", address.ip()));
+        }
+    }
+
     let own: BTreeSet<u16> = ports(present).map(|(_, address)| address.port()).collect();
     let mut new = ports(next).filter(|(_, address)| !own.contains(&address.port()));
     new.try_for_each(|(what, address)| listen::open(what, address).map(drop).map_err(text))

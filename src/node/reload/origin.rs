@@ -114,6 +114,13 @@ fn start_anew(text: &str, former: &str, refusal: &str) -> io::Error {
         .exec()
 }
 
+/// A `cosigner start` as a child process, which gets these settings in place of the file's.
+pub(super) fn child_with_settings(home: &Home, text: &str) -> io::Result<Command> {
+    let mut command = Command::new(PROGRAM);
+    command.args(["start", "--home"]).arg(home.root()).stdin(hand_on(["", text, "", ""])?);
+    Ok(command)
+}
+
 /// Refuses where a process cannot start anew, as in a container without `/proc`.
 pub(super) fn check_program() -> Result<(), String> {
     let found = fs::metadata(PROGRAM).map(drop);

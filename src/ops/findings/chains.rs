@@ -23,6 +23,7 @@ pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Fi
     let mut findings = validators(view, own, id);
     findings.extend(not_in_set(id, votes).or_else(|| stopped(view, id, votes)));
     findings.extend(missed(chain, votes, own.chains.len() > 1));
+    findings.extend(staged(own, chain));
     findings.extend(height_jump(view, id));
     findings.extend(watermark_ahead(view, chain));
     findings.extend(rpc_silent(view, id));
@@ -30,6 +31,18 @@ pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Fi
     findings.extend(view.of_chain(id).filter_map(|(member, other)| ceiling(chain, member, other)));
     findings.extend(view.of_chain(id).filter_map(|(member, other)| settings(chain, member, other)));
     findings.into_iter().map(|finding| finding.of_chain(id)).collect()
+}
+
+/// If no other key is active, the cosigner is not ready, and `ceiling_reached` reports this.
+fn staged(own: &Status, chain: &ChainStatus) -> Option<Finding> {
+    let id = &chain.id;
+    let text = format!("chain {id}: the key is staged, and signs nothing before `cosigner begin`");
+    let remedy = format!(
+        "stop the old signer permanently, then run `cosigner begin --chain-id {id}` with its state on one cosigner, and \
+         `cosigner approve` on others"
+    );
+    (chain.awaits_begin() && own.has_active_key())
+        .then(|| Finding::warning("key_staged", text, remedy))
 }
 
 /// A chain without a validator, for all members or for some. Where a member has none at all, `no_validator` says so.

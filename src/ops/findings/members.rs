@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Finding;
 use crate::ops::status::finding::{LINK_REFUSED, MEMBER_AWAY, WRONG_ADDRESS};
-use crate::ops::status::{MemberStatus, RefusalStatus, Status};
+use crate::ops::status::{MemberStatus, PendingAction, RefusalStatus, Status};
 use crate::ops::view::View;
 use crate::types::{Edition, MemberId, Outdated, Refusal};
 
@@ -29,6 +29,7 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
     findings.extend(apart(view, own));
     findings.extend(outdated(view));
     findings.extend(change(view, own));
+    findings.extend(view.statuses().flat_map(pending));
     findings
 }
 
@@ -179,6 +180,17 @@ fn change(view: &View, own: &Status) -> Option<Finding> {
     let (member, change) = said(own).or_else(|| view.statuses().find_map(said))?;
     let text = format!("member {member} has approved a change of members: {}", change.text);
     Some(Finding::warning("change_waits", text, change.remedy))
+}
+
+fn pending(status: &Status) -> impl Iterator<Item = Finding> {
+    status.pending.iter().map(|PendingAction { chain_id, text, remedy }| {
+        let finding = Finding::warning(
+            "action_pending",
+            format!("member {}: {text}", status.node_id),
+            remedy,
+        );
+        Finding { chain_id: chain_id.clone(), ..finding.of_member(status.node_id) }
+    })
 }
 
 fn raft(status: &Status) -> Option<Finding> {

@@ -5,12 +5,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use tracing::{error, info, warn};
 
 use super::{Finding, Level};
+use crate::history::Vote;
 use crate::ops::view::View;
 
 /// Seconds before the first line, so that members which are started one after the other cause none.
 const FIRST_LINE: u64 = 10;
 /// Seconds between further lines while votes are not signed, because an operator has to act.
 const AGAIN: u64 = 60;
+
+/// No cosigner reports votes this far below those that were counted, unless the chain has restarted.
+const RESTART_GAP_BLOCKS: i64 = 100;
 
 /// What makes a finding the same one, though its text changes: word, chain and member.
 type About = (String, Option<String>, Option<u16>);
@@ -37,6 +41,23 @@ struct Missed {
     /// Among the newest votes, where a block can still change that.
     newest: BTreeSet<i64>,
     older: u64,
+    /// Heights below this one are in `older`. They can return to the newest votes with a cosigner that was offline.
+    counted_below: i64,
+}
+
+impl Missed {
+    fn update(&mut self, votes: &[Vote]) {
+        let Some((first, last)) = votes.first().zip(votes.last()) else { return };
+        // The chain has restarted from a lower height.
+        let has_restarted = last.height.saturating_add(RESTART_GAP_BLOCKS) < self.counted_below;
+        self.counted_below =
+            if has_restarted { first.height } else { self.counted_below.max(first.height) };
+
+        let is_final = |height: &&i64| has_restarted || **height < self.counted_below;
+        self.older = self.older.saturating_add(self.newest.iter().filter(is_final).count() as u64);
+        let missed = votes.iter().filter(|vote| vote.missed).map(|vote| vote.height);
+        self.newest = missed.filter(|height| *height >= self.counted_below).collect();
+    }
 }
 
 impl Open {
@@ -79,10 +100,7 @@ impl Timeline {
             info!(finding = word, chain, member, "this finding is over");
         }
         for (chain, votes) in view.votes.iter() {
-            let Missed { newest, older } = self.missed.entry(chain.clone()).or_default();
-            let first = votes.first().map_or(i64::MIN, |vote| vote.height);
-            *older = older.saturating_add(newest.range(..first).count() as u64);
-            *newest = votes.iter().filter(|vote| vote.missed).map(|vote| vote.height).collect();
+            self.missed.entry(chain.clone()).or_default().update(votes);
         }
     }
 
@@ -121,4 +139,29 @@ impl Timeline {
 
 fn about(finding: &Finding) -> About {
     (finding.word.clone(), finding.chain_id.clone(), finding.member)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::ops::view::tests::vote;
+
+    #[test]
+    fn a_missed_vote_counts_once_although_its_height_leaves_the_newest_votes_and_returns() {
+        let votes = |from: i64, to: i64| -> Vec<Vote> {
+            let verdict = |height| if height % 1000 == 5 { "never_asked" } else { "signed" };
+            (from..=to).map(|height| vote(height, verdict(height))).collect()
+        };
+        let mut missed = Missed::default();
+        let mut count = |from, to| {
+            missed.update(&votes(from, to));
+            missed.older + missed.newest.len() as u64
+        };
+
+        assert_eq!(
+            [count(1001, 1010), count(1008, 1011), count(1001, 1012), count(1008, 1013)],
+            [1; 4]
+        );
+        assert_eq!(count(1, 10), 2, "the chain has restarted");
+    }
 }

@@ -9,6 +9,9 @@ use crate::ops::status::{
 fn status(chain: &str, validator: &str) -> Status {
     Status {
         version: "1.2.3".to_owned(),
+        pending: Vec::new(),
+        removed: false,
+        overview: Vec::new(),
         node_id: 1,
         role: "single".to_owned(),
         leader_id: Some(1),

@@ -21,12 +21,18 @@ const STEPS = { 1: "proposal", 2: "prevote", 3: "precommit" };
 // Without news for this long, the node or the way to it is gone.
 const SILENCE_MS = 6000;
 const RETRY_MS = 2000;
+// With more chains, the page shows the votes of the selected one only.
+const MAX_SHOWN_CHAINS = 3;
+// Further findings are folded away, so that the table of chains stays in sight.
+const MAX_SHOWN_FINDINGS = 4;
 
 const byId = (id) => document.getElementById(id);
 const chains = new Map();
 let source = null;
 let heard = 0;
 let seen = "";
+let rows = [];
+let selectedChain = null;
 
 // ---- making and updating elements -------------------------------------------------------------------
 
@@ -65,6 +71,9 @@ function show(element, ...children) {
 
 function list(words) {
   return words.length < 2 ? words.join("") : `${words.slice(0, -1).join(", ")} and ${words.at(-1)}`;
+}
+function chainNames(names) {
+  return names.length > MAX_SHOWN_CHAINS ? `${names.length} chains` : list(names);
 }
 function members(ids) {
   return `member${ids.length === 1 ? "" : "s"} ${list(ids.map(String))}`;
@@ -120,14 +129,14 @@ function way({ validators, leader, all }) {
     if (holder !== null) held.set(holder, [...new Set([...(held.get(holder) ?? []), chain])]);
   }
   const sentences = [...held].map(([holder, names]) => {
-    const asks = names.length === 1 ? `The validator of ${names[0]} asks` : `The validators of ${list(names)} ask`;
+    const asks = names.length === 1 ? `The validator of ${names[0]} asks` : `The validators of ${chainNames(names)} ask`;
     if (all.length === 1) return `${asks} this cosigner.`;
     if (leader === null) return `${asks} member ${holder}. There is no leader now.`;
     if (holder === leader) return `${asks} member ${holder}, which leads and has the others sign with it.`;
     return `${asks} member ${holder}, which passes the vote on to member ${leader}, the leader.`;
   });
   const free = validators.filter(({ holder }) => holder === null).map(({ address }) => address);
-  if (free.length) sentences.push(`No cosigner is known to be connected to ${list(free)}.`);
+  if (free.length) sentences.push(`No cosigner is known to be connected to ${free.length > MAX_SHOWN_CHAINS ? `${free.length} nodes` : list(free)}.`);
   return sentences.join(" ") || "No validator is configured.";
 }
 
@@ -143,7 +152,7 @@ function row(member, { validators, own }) {
     [kind, state] = ["waits", waits.length ? `waits for ${members(waits)}` : "may not sign yet"];
   }
   const told = [
-    holds.length ? `has the validator of ${list([...new Set(holds)])}` : "",
+    holds.length ? `has the validator of ${chainNames([...new Set(holds)])}` : "",
     member.connected && member.silent ? `no details: ${member.silent}` : "",
     member.status && member.status.version !== own?.version ? `runs version ${member.status.version}` : "",
   ].filter(Boolean).join(", ");
@@ -206,7 +215,7 @@ function drawing(view) {
       const count = validators.filter(({ holder }) => holder === member.id).length;
       lines.push(line(place, box, "way"));
       nodes.push(svg("rect", { x: box.x - 13, y: box.y - 13, width: 26, height: 26, rx: 5, class: "node" }));
-      nodes.push(label({ x: box.x, y: box.y + 27 }, count === 1 ? "validator" : `${count} validators`, "quiet"));
+      nodes.push(label({ x: box.x, y: box.y + (place.y < y - 1 ? -25 : 27) }, count === 1 ? "validator" : `${count} validators`, "quiet"));
     }
     const kind = !member.connected ? "away" : member.proven === false ? "waiting" : member.leads ? "leads" : "follows";
     nodes.push(svg("circle", { cx: place.x, cy: place.y, r: 19, class: `node ${kind}` }));
@@ -228,16 +237,49 @@ function showCluster(message) {
     : "cosigner";
   show(byId("headline"), HEADLINES[message.level]);
   show(byId("summary"), summary(view, message.margin));
-  show(byId("concerns"), message.concerns.map(({ level, text, remedy, since, missed_votes: missed }) =>
-    html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy), " ",
+  showFindings(message.concerns.map(({ level, text, remedy, since, missed_votes: missed }) =>
+    html("li", { class: level }, html("strong", {}, sentence(text)), sentence(remedy),
       html("small", {}, `Since ${clock(since * 1000).slice(0, 8)} UTC${missed ? `, ${missed} missed` : ""}`))));
   show(byId("way"), way(view));
   show(byId("drawing"), drawing(view));
   show(byId("members"), view.all.map((member) => row(member, view)));
   for (const status of view.own?.chains ?? []) showFacts(status, message.now);
+  rows = message.overview;
+  showOverview();
   sign(message.level, `${HEADLINES[message.level]} – cosigner ${message.me}`);
   byId("main").removeAttribute("aria-busy");
 }
+
+function showFindings(items) {
+  const more = items.slice(MAX_SHOWN_FINDINGS);
+  show(byId("concerns"), items.slice(0, MAX_SHOWN_FINDINGS));
+  show(byId("more-count"), `${more.length} more`);
+  show(byId("more-concerns"), more);
+  byId("more").hidden = !more.length;
+}
+
+function showOverview() {
+  if (!rows.some((row) => row.chain_id === selectedChain)) selectedChain = rows[0]?.chain_id ?? null;
+  const cell = (text, kind = "") => html("td", { class: kind }, String(text));
+  show(byId("rows"), rows.map((row) => html("tr", { class: row.level },
+    html("td", {}, html("button", { type: "button", "aria-pressed": String(row.chain_id === selectedChain) }, row.chain_id)),
+    cell(row.state, "wide"), cell(row.height ?? "–", "wide"), cell(`${row.able}, need ${row.threshold}`, "wide"),
+    cell(`${row.missed_votes} of ${row.votes}`),
+    cell(row.level === "well" ? "–" : `${row.level}: ${row.findings.join(", ")}`))));
+  byId("overview").hidden = rows.length < 2;
+
+  for (const { id, section } of chains.values()) {
+    const isServed = rows.some((row) => row.chain_id === id);
+    section.hidden = !isServed || (rows.length > MAX_SHOWN_CHAINS && id !== selectedChain);
+  }
+}
+
+byId("rows").addEventListener("click", ({ target }) => {
+  if (target.nodeName !== "BUTTON") return;
+  selectedChain = target.textContent;
+  showOverview();
+  chain(selectedChain).section.scrollIntoView({ block: "nearest" });
+});
 
 // The tab tells, too: a disc, a triangle or a square.
 function sign(level, title) {
@@ -276,7 +318,7 @@ function chain(id) {
   const newer = html("button", { type: "button", "aria-label": "Newer vote" }, "›");
   const section = html("section", { class: "chain" }, html("header", {}, title, facts),
     html("div", { class: "strip" }, scale, votes), ends, html("div", { class: "steps" }, older, " ", newer), legend, story);
-  const made = { id, facts, votes, ends, legend, story, selected: null, newest: 0, buttons: new Map(), known: new Map() };
+  const made = { id, section, facts, votes, ends, legend, story, selected: null, newest: 0, buttons: new Map(), known: new Map() };
   chains.set(id, made);
   byId("chains").append(section);
   older.addEventListener("click", () => step(made, -1));
@@ -299,7 +341,7 @@ function stateInWords(state, ceiling) {
   return ceiling === null ? "active" : `active up to height ${ceiling}`;
 }
 
-function showFacts({ id, watermark, key_state: state, ceiling, threshold, members: of, last_denied: denied, compared_height: compared }, now) {
+function showFacts({ id, address, watermark, key_state: state, ceiling, threshold, members: of, last_denied: denied, compared_height: compared }, now) {
   const mark = watermark ? `watermark ${watermark.height}/${watermark.round}/${watermark.step}` : "never signed";
   const { newest, facts: place } = chain(id);
   const facts = state === "staged" ? ["staged"] : [mark, stateInWords(state, ceiling)];
@@ -307,7 +349,7 @@ function showFacts({ id, watermark, key_state: state, ceiling, threshold, member
   if (compared) facts.push(`blocks compared up to ${compared}`);
   if (newest) facts.unshift(`last vote ${ago(newest, now)}`);
   if (denied) facts.push(`last denied ${denied.height}, ${ago(denied.at * 1000, now)} (${denied.reason})`);
-  show(place, facts.join(" · "));
+  show(place, [...facts, `validator ${address}`].join(" · "));
 }
 
 const kindOf = (vote) => {
@@ -362,7 +404,9 @@ function showLegend(here, votes) {
     ? `, usually within ${ms(times[times.length >> 1] / 1000)}, the longest took ${ms(times.at(-1) / 1000)}` : "";
   const marks = Object.entries(NAMES).filter(([kind]) => count(kind)).map(([kind, name]) =>
     html("span", {}, html("span", { class: `vote mark ${kind}` }), `${count(kind)} ${name}`));
-  show(here.legend, votes.length ? html("span", {}, `${times.length} of ${votes.length - count("unknown")} votes signed${usual}`) : "No vote yet",
+  const known = votes.length - count("unknown");
+  const signed = known - count("missed") - count("denied");
+  show(here.legend, votes.length ? html("span", {}, `${signed} of ${known} votes signed${usual}`) : "No vote yet",
     html("span", { class: "marks" }, marks));
   const shown = visible(here);
   const ends = new Set([shown[0], shown.at(-1)].filter(Boolean));
@@ -466,8 +510,8 @@ function lost() {
   document.body.className = "gone";
   show(byId("headline"), "This cosigner does not answer");
   show(byId("summary"), seen ? `Since ${seen} UTC. Everything below is from then.` : "");
-  show(byId("concerns"), html("li", { class: "problem" }, html("strong", {}, "The page tries again by itself"),
-    sentence("if that lasts, run `systemctl status cosigner` on its machine, or look at the page of another member")));
+  showFindings([html("li", { class: "problem" }, html("strong", {}, "The page tries again by itself"),
+    sentence("if that lasts, run `systemctl status cosigner` on its machine, or look at the page of another member"))]);
   show(byId("link"), "trying again");
   sign("gone", "No answer – cosigner");
 }

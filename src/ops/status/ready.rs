@@ -92,17 +92,19 @@ impl NotReady {
             }
             // A node alone without chains serves callers over gRPC.
             Self::NoKey => !members.is_empty() && chains.is_empty(),
-            _ => chains.iter().any(|chain| self.concerns(chain)),
+            _ => chains.iter().any(|chain| self.concerns(status, chain)),
         }
     }
 
     /// Whether it is a reason that single chains have, and this one has it.
-    fn concerns(self, chain: &ChainStatus) -> bool {
+    fn concerns(self, status: &Status, chain: &ChainStatus) -> bool {
         match self {
             Self::KeyUnavailable => chain.key_fault.is_some(),
             Self::StateFailed => chain.state_failed,
             Self::KeySuspended => chain.suspended_height.is_some(),
             Self::CeilingReached if chain.suspended_height.is_some() => false,
+            // A cutover that is planned for later does not keep the other chains from signing.
+            Self::CeilingReached if chain.awaits_begin() => !status.has_active_key(),
             // At most later rounds of that height are still signed.
             Self::CeilingReached => {
                 let height = chain.watermark.map(|mark| mark.height);
@@ -189,6 +191,10 @@ impl Status {
         lines.concat()
     }
 
+    pub(in crate::ops) fn has_active_key(&self) -> bool {
+        self.chains.iter().any(|chain| chain.state().is_active())
+    }
+
     /// How many more members the cluster can lose, of the chain where it is fewest; `None` if it cannot sign.
     pub fn can_lose(&self) -> Option<usize> {
         let spare = self.chains.iter().map(|it| it.able.len().checked_sub(it.threshold.into()));
@@ -213,8 +219,10 @@ impl Status {
         let mut lines = Vec::new();
         for word in &self.not_ready {
             let reason = NotReady::of(word);
-            let chains =
-                self.chains.iter().filter(|it| reason.is_some_and(|reason| reason.concerns(it)));
+            let chains = self
+                .chains
+                .iter()
+                .filter(|it| reason.is_some_and(|reason| reason.concerns(self, it)));
             let chains: Vec<Option<&ChainStatus>> = chains.map(Some).collect();
             for chain in if chains.is_empty() { vec![None] } else { chains } {
                 let of_chain = |why: &str| Some(format!("chain {}: {why}", chain?.id));

@@ -133,6 +133,11 @@ fn three_of_five_become_two_of_three_without_the_approval_of_who_leaves_first() 
         wait_done(&cluster, &[1, 2, 3, 5]);
     });
     assert!(!list(&cluster, 1).contains("member 4") && list(&cluster, 3).contains("2-of-3"));
+    for id in [4, 5] {
+        let status = || told(cluster.home(id), &["status"], "");
+        wait::until(PATIENCE, status, || status().starts_with("this cosigner was removed"));
+        assert_eq!(status().lines().count(), 1, "{}", status());
+    }
     [4, 5, 1].into_iter().for_each(|id| cluster.kill(id));
     signs(&mut asker, height);
 }
@@ -170,6 +175,34 @@ fn a_machine_takes_the_place_of_a_lost_one_in_five_commands() {
     assert_begins_far_above(&cluster, 3);
     cluster.kill(1);
     signs(&mut asker, height);
+}
+
+#[test]
+fn a_running_member_is_not_replaced_while_another_one_is_down() {
+    let (mut cluster, _asker) = started(Shape::new(2, 3));
+    let new = Joining::begin(&cluster, &cluster.directory().join("new"));
+    cluster.kill(1);
+
+    let replace = format!("3={}", new.line);
+    let (code, said) =
+        run(cluster.home(2), &["propose", "--replace", &replace, "--number", &new.number], "");
+    assert!(code == 2 && said.contains("member 3 is running, and member 1 is down"), "{said}");
+    assert!(cluster.status(2)["change"].is_null());
+}
+
+#[test]
+fn propose_takes_the_output_of_join_as_it_is_pasted() {
+    let (cluster, _asker) = started(Shape::new(2, 3));
+    let new = Joining::begin(&cluster, &cluster.directory().join("new"));
+    let (row, file) = (format!("line    {}", new.line), cluster.directory().join("join.out"));
+    fs::write(&file, format!("{row}\nnumber  {}\n", new.number)).unwrap();
+
+    let unquoted: Vec<&str> = new.line.split(' ').collect();
+    for pasted in [vec![row.as_str()], vec![file.to_str().unwrap()], unquoted] {
+        let args = [&["propose", "--number", &new.number, "--add"], &pasted[..]].concat();
+        assert!(told(cluster.home(1), &args, "").contains("joins as member 4"));
+        told(cluster.home(1), &["approve", "--withdraw"], "");
+    }
 }
 
 #[test]
@@ -300,8 +333,15 @@ fn a_member_approves_one_change_at_a_time_and_no_other_members_approval_counts_f
     refused(1, &["propose", "--threshold", "2"], "y\n", 2, "nothing to change");
     refused(1, &["propose", "--threshold", "1"], "y\n", 2, "unsafe");
     refused(1, &["propose", "--threshold", "3"], "", 3, "nothing was approved");
-    told(cluster.home(1), &["propose", "--threshold", "3"], "y");
-    told(cluster.home(2), &["propose", "--remove", "3"], "y");
+    refused(1, &["propose", "--certificate"], "n\n", 3, "nothing was approved");
+    assert!(!cluster.home(1).join("next-certificate.key").exists());
+
+    let said = told(cluster.home(1), &["propose", "--threshold", "3"], "y");
+    assert!(said.contains("stops signing whenever any cosigner is offline"), "{said}");
+    assert!(said.contains("Waiting for members 2 and 3"), "{said}");
+    refused(2, &["propose", "--remove", "3"], "y\n", 2, "member 1 has approved another change");
+    // The approval of a member does not prevent a proposal to remove it.
+    told(cluster.home(2), &["propose", "--remove", "1"], "y");
     refused(2, &["propose", "--threshold", "3"], "y\n", 2, "another change is approved here");
     refused(3, &["approve"], "y\n", 2, "one by member 1, one by member 2");
     told(cluster.home(2), &["approve", "--withdraw"], "");
@@ -310,7 +350,7 @@ fn a_member_approves_one_change_at_a_time_and_no_other_members_approval_counts_f
     wait::until(PATIENCE, waits, || waits().contains("member 3 has not approved it"));
     assert_eq!(list(&cluster, 3), before);
 
-    told(cluster.home(3), &["approve"], "y");
+    assert!(told(cluster.home(3), &["approve"], "y").contains("approved by all"));
     wait_done(&cluster, &[1, 2, 3]);
     assert!(list(&cluster, 3).contains("3-of-3"));
     signs(&mut asker, 2);

@@ -10,7 +10,9 @@ use std::time::Duration;
 use serde_json::json;
 
 use crate::support::asker::{Ask, Asker, Kind};
-use crate::support::cluster::{Cluster, Shape};
+use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::second_chain::add_chains;
+use crate::support::votes::signs;
 use crate::support::wait;
 use crate::support::wait::TIMEOUT;
 use browser::Browser;
@@ -143,4 +145,41 @@ fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
     cluster.start(1);
     browser.wait_shown(&["live", "3 of 3 cosigners"]);
     voting.end();
+}
+
+#[test]
+#[ignore = "needs Chromium; step: page"]
+fn twenty_chains_have_one_row_each_with_problems_first() {
+    let offline = format!("tcp://127.0.0.1:{}", crate::support::ports::free());
+    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&offline));
+    let names: Vec<String> = (1..20).map(|number| format!("chain-{number:02}")).collect();
+    let mut nodes = add_chains(&cluster, &names.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.start_all();
+    for (number, node) in (1..).zip(&mut nodes) {
+        // The node of the seventh chain leaves a height out.
+        let heights = (1..=8).filter(|height| number != 7 || *height != 3);
+        heights.for_each(|height| signs(node, height));
+    }
+
+    let mut browser = Browser::start();
+    browser.look(1100, false);
+    browser.open(&format!("http://{}/", cluster.ops(1)));
+    browser.wait_shown(&["Chains", "warning: votes_missed", "1 of 8"]);
+    let names =
+        browser.eval("[...document.querySelectorAll('#rows button')].map((it) => it.textContent)");
+    assert_eq!(names.as_array().unwrap().len(), 20);
+    assert_eq!([&names[0], &names[1], &names[2]], [CHAIN, "chain-07", "chain-01"]);
+
+    let shown =
+        "[...document.querySelectorAll('.chain:not([hidden]) h2')].map((it) => it.textContent)";
+    browser.eval("document.querySelectorAll('#rows button')[1].click()");
+    browser.wait_shown(&["7 of 8 votes signed"]);
+    assert_eq!(browser.eval(shown), json!(["chain-07"]));
+    assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
+    browser.picture("twenty-chains");
+
+    browser.look(360, true);
+    assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));
+    browser.picture("twenty-chains-phone");
+    assert_eq!(browser.requests_and_complaints().1, [""; 0]);
 }

@@ -11,10 +11,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cli::told;
 use crate::support::cluster::{Cluster, Shape, command, edit};
+use crate::support::findings::found;
 use crate::support::holders::{admit, all_reshare, reload, reshare, waits};
 use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
-use crate::support::{key, wait};
+use crate::support::{key, ports, wait};
 
 const IN_FORCE: &str = "reload: in force";
 
@@ -156,6 +157,7 @@ fn a_member_that_is_needed_waits_for_the_others_unless_it_is_forced() {
     change(&cluster, 1);
     let waiting = begin(&cluster, 1, &["reload"]);
     wait_logged(&cluster, 1, "only member 2 can sign");
+    assert!(found(&cluster, 2, "action_pending").contains("member 1: a reload waits"));
     signs(&mut asker, 2);
     assert!(!cluster.log(1).contains(IN_FORCE));
 
@@ -262,4 +264,61 @@ fn a_share_that_arrives_is_used_at_once() {
     }
     signs(&mut asker, 3);
     cluster.assert_running();
+}
+
+#[test]
+fn a_reload_is_refused_if_the_file_of_a_service_key_is_gone() {
+    let (mut cluster, mut asker) = started(Shape::file(1));
+    let file = cluster.directory().join("relayer.json");
+    key::write_throwaway(&file);
+    let service = format!(
+        "[service]\nlisten = '127.0.0.1:{}'\n[[service.key]]\nid = 'relayer'\nkey = {{ backend = 'file', path = {file:?} }}\n",
+        ports::free()
+    );
+    edit(&cluster, 1, |text| format!("{text}\n{service}"));
+    assert!(told(cluster.home(1), &["reload"], "").contains("in force"));
+
+    fs::remove_file(&file).unwrap();
+    change(&cluster, 1);
+    assert!(refused(&cluster, 1).contains("service key relayer"));
+    signs(&mut asker, 2);
+    cluster.assert_running();
+}
+
+#[test]
+fn a_reload_is_refused_if_it_listens_on_the_address_of_another_machine() {
+    let (cluster, _asker) = started(Shape::file(1));
+    let own = cluster.ops(1);
+    edit(&cluster, 1, |text| text.replace(&own.to_string(), &format!("192.0.2.1:{}", own.port())));
+    assert!(refused(&cluster, 1).contains("192.0.2.1 is not an address of this machine"));
+}
+
+#[cfg(feature = "pkcs11")]
+#[test]
+#[ignore = "needs softhsm2 and opensc; step: tokens"]
+fn a_reload_is_refused_if_the_key_in_a_token_could_not_be_opened_again() {
+    use crate::support::softhsm::{PIN, SoftHsm};
+
+    let token = SoftHsm::imported([42; 32]);
+    let (cluster, mut asker) = started(Shape::alone(token.backend()));
+    change(&cluster, 1);
+
+    fs::remove_file(token.pin_file()).unwrap();
+    assert!(refused(&cluster, 1).contains(token.pin_file().to_str().unwrap()));
+    token.write_pin("a wrong one");
+    assert!(refused(&cluster, 1).contains("has refused the PIN"));
+    token.write_pin(PIN);
+    edit(&cluster, 1, |text| text.replace("key_label = \"", "key_label = \"mistyped-"));
+    assert!(refused(&cluster, 1).contains("mistyped-"));
+    signs(&mut asker, 2);
+
+    edit(&cluster, 1, |text| text.replace("mistyped-", ""));
+    assert!(told(cluster.home(1), &["reload"], "").contains("in force"));
+    signs(&mut asker, 3);
+
+    // A key that fails already must not keep the operator from reloading.
+    token.pull_out();
+    found(&cluster, 1, "key_unavailable");
+    change(&cluster, 1);
+    assert!(told(cluster.home(1), &["reload"], "").contains("in force"));
 }

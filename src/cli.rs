@@ -9,6 +9,7 @@ mod address;
 mod begin;
 mod bring_key;
 mod certificate;
+mod chain;
 mod chain_table;
 mod change;
 mod check;
@@ -103,6 +104,8 @@ enum Command {
     Reshare(reshare::Args),
     Localnet(localnet::Args),
     Conformance(conformance::Args),
+    #[command(subcommand)]
+    Chain(chain::ChainCommand),
     #[command(subcommand)]
     Member(member::MemberCommand),
     #[command(subcommand)]
@@ -229,6 +232,7 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Drain(args) => drain::run(&home()?, &args),
         Command::Localnet(args) => localnet::run(args),
         Command::Conformance(args) => conformance::run(&args),
+        Command::Chain(command) => chain::run(&home()?, &command),
         Command::Member(command) => member::run(&home()?, &command),
         Command::State(command) => state::run(&home()?, &command),
         Command::Share(command) => share::run(&home()?, &command),

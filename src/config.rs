@@ -14,6 +14,7 @@ mod log;
 mod networks;
 mod new_home;
 mod read;
+mod remove_chain;
 mod settings;
 mod shared_settings;
 mod text;
@@ -35,6 +36,7 @@ pub use new_home::{
     with_tables,
 };
 pub use read::PublicKeyText;
+pub use remove_chain::without_chain;
 pub use settings::{
     Bech32Prefix, ChainCheck, ChainSettings, LogSettings, NodeSettings, OpsListen, Overrides,
     ServiceKeySettings, ServiceSettings, Settings, TlsFiles, ValidatorSettings,

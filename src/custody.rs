@@ -19,6 +19,7 @@ mod adopt;
 mod begin;
 mod call;
 mod ceremony;
+mod chain_action;
 mod change;
 mod error;
 mod holders;
@@ -29,6 +30,10 @@ mod secret;
 pub use adopt::{Adoption, Brought, Past, PublicShard, Shard};
 pub use begin::{ApprovedStates, BeginReplies, BeginReply, LateState, NotTheLast, WayBack};
 pub use call::{Call, CallReply, Generation, Holding, Proposal, SplitKey};
+pub use chain_action::{
+    APPROVAL_TIMEOUT, ChainAction, ChainApprovals, ChainProposal, ExportError, HolderReport,
+    HolderReports, HolderState,
+};
 pub use change::{Change, ChangeError, Machine, Role, Roster};
 pub use error::CustodyError;
 pub use holders::Wish;

@@ -12,6 +12,7 @@
 mod background;
 mod begin_keeper;
 mod certificate_keeper;
+mod chain_actions;
 mod chain_check;
 mod chains;
 mod change_keeper;
@@ -49,6 +50,7 @@ mod unserved_key;
 mod writers;
 
 pub use begin_keeper::{BeginRequest, Beginning, Withdrawal};
+pub use chain_actions::{ChainReply, ChainRequest};
 pub use chain_check::{KeyReport, KeyReports, ResumeRequest};
 pub use change_keeper::{
     ChangeRequest, Welcome, ask_for_welcomes, check_change, list_for, roster_of,

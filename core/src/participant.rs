@@ -8,6 +8,7 @@
 //! covers.
 
 mod approvals;
+mod commands;
 mod extension_cache;
 mod nonce_pool;
 mod observed_height;
@@ -36,6 +37,7 @@ use crate::watermark::{
     Decision, Denial, JumpLimit, ObservedHeight, Record, Transition, Watermarked, decide,
 };
 pub use approvals::Approving;
+pub use commands::KeyCommand;
 use extension_cache::ExtensionCache;
 use nonce_pool::NoncePool;
 pub use nonce_pool::POOL_TARGET;

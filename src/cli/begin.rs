@@ -252,8 +252,7 @@ fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
     if let Some(ceiling) = stored.ok().and_then(|stored| stored.record.set_ceiling()) {
         note(format_args!(
             "WARNING: chain {chain} has a ceiling of {ceiling}, so votes above that height will be \
-             denied. To remove it, stop all cosigners, run `cosigner state ceiling --chain-id \
-             {chain} --clear` on each, and start them again"
+             denied. To remove it, run `cosigner resume --chain-id {chain}` once the key is active"
         ));
     }
 }

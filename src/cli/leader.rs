@@ -110,6 +110,7 @@ fn outcome(reply: ControlReply, to: Option<u16>) -> Result<String, Failure> {
         | ControlReply::Beginning(_)
         | ControlReply::Withdrawn(_)
         | ControlReply::Keys(_)
+        | ControlReply::Chain(_)
         | ControlReply::Shares(_)
         | ControlReply::Finished => Err(Failure::failed("the node gives another answer")),
         ControlReply::Draining { .. } | ControlReply::Drained => {

@@ -2,6 +2,7 @@
 
 use super::address::chain_id;
 use super::begin::chosen_key;
+use super::chain::unpause::{self, Since};
 use super::rpc::{Chain, UrlParser, check_near, check_unreached, run_requests, warn_if_stuck};
 use super::running::ask;
 use super::state::height;
@@ -9,21 +10,25 @@ use super::{Failure, note, print};
 use crate::home::Home;
 use crate::node::{ControlReply, ControlRequest, KeyReport, KeyReports, ResumeRequest};
 use crate::rpc::{RpcError, RpcUrl, most_current};
-use crate::types::{ChainId, Height, MemberId, name_members};
+use crate::types::{ChainId, Height, MemberId, PublicKey, name_members};
 
-/// Let a suspended key sign again, after the other signer has stopped
+/// Let a suspended or paused key sign again, after any other signer has stopped
 ///
 /// A key is suspended when the chain has a vote of it that the cosigners have no record of: another signer is using the key, or the
 /// cosigners' state was restored. Stop the other signer permanently, and then run this on one running cosigner. It waits until five new
 /// blocks in a row have no vote of the validator, and resumes the key on all cosigners above the open height.
+///
+/// For a chain that is paused, it removes the ceiling in the same way, once a threshold of operators have approved. It does not wait if
+/// the chain has not reached the ceiling.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner resume --home /var/lib/cosigner
   cosigner resume --chain-id cosmoshub-4 --height 21000010
+  cosigner resume --chain-id cosmoshub-4 --no-other-signer
 
-Exit codes: 0 the key signs again; 1 the cosigner or the RPC does not answer, or too few cosigners have resumed; 2 the key is not
-suspended; 3 the chain contradicts --height.")]
+Exit codes: 0 resumed or approved; 1 the cosigner or the RPC does not answer, or too few cosigners have resumed; 2 the key is neither
+suspended nor paused; 3 the chain contradicts --height, or you said no.")]
 pub(super) struct Args {
     /// The chain; may be left out if the home has only one
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -31,6 +36,9 @@ pub(super) struct Args {
     /// Do not wait for new blocks, as in a chain halt: sign nothing at or below this height, which has no block yet. Not if the chain needs your vote for that block
     #[arg(long, value_name = "H", value_parser = height)]
     height: Option<Height>,
+    /// For a paused chain: no other signer has signed with the key, so continue from the watermark. Needs no RPC, and works in a chain halt
+    #[arg(long, conflicts_with_all = ["height", "rpc"])]
+    no_other_signer: bool,
     /// The RPC of a node of the chain; may be repeated [default: `rpc` in cosigner.toml]
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     rpc: Vec<RpcUrl>,
@@ -41,11 +49,13 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let before = request(home, &chain, None)?;
     let Some(suspended_at) = before.holders.iter().filter_map(|(_, it)| (*it)?.suspended_at).max()
     else {
-        return Err(Failure::usage(format!(
-            "chain {chain} is not suspended on any cosigner that answers; see `cosigner status`. Where it is handed over, \
-             `cosigner begin --from-chain` takes it back"
-        )));
+        return resume_paused(home, &chain, &key, args);
     };
+    if args.no_other_signer {
+        return Err(Failure::refused(format!(
+            "chain {chain} is suspended, because block {suspended_at} has a vote of another signer. Leave out --no-other-signer"
+        )));
+    }
     if let Some(height) = args.height.filter(|height| height.get() <= suspended_at) {
         return Err(Failure::refused(format!(
             "--height {height}: block {suspended_at} already exists, and has the foreign vote. Give a height that has no block \
@@ -67,6 +77,28 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             }
         };
     report(&chain, above, &request(home, &chain, Some(above))?)
+}
+
+fn resume_paused(
+    home: &Home,
+    chain: &ChainId,
+    key: &PublicKey,
+    args: &Args,
+) -> Result<(), Failure> {
+    let rpc = Chain::find(home, chain, key, &args.rpc)?;
+    let since = match (args.height, &rpc) {
+        _ if args.no_other_signer => Since::Nothing,
+        (Some(height), Some(rpc)) => Since::Height(run_requests(check_height(rpc, height))?),
+        (Some(height), None) => Since::Height(height.get()),
+        (None, rpc) => Since::Chain(rpc.as_ref()),
+    };
+    if unpause::run(home, chain, &since)? {
+        return Ok(());
+    }
+    Err(Failure::usage(format!(
+        "chain {chain} is not suspended or paused on any cosigner that answers; see `cosigner status`. Where it is handed over, \
+         `cosigner begin --from-chain` takes it back"
+    )))
 }
 
 fn request(home: &Home, chain: &ChainId, above: Option<i64>) -> Result<KeyReports, Failure> {

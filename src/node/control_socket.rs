@@ -25,6 +25,7 @@ use zeroize::Zeroizing;
 use self::line::{ANSWERING, MOST_BYTES, Near, to_line};
 use super::begin_keeper::BeginKeeper;
 use super::certificate_keeper::CertificateKeeper;
+use super::chain_actions::ChainActions;
 use super::chain_check::ChainChecker;
 use super::change_keeper::ChangeKeeper;
 use super::drain::{give_up_leadership, obstacle};
@@ -74,6 +75,7 @@ pub(super) struct Keepers {
     pub(super) changes: Option<Arc<ChangeKeeper>>,
     pub(super) begins: Arc<BeginKeeper>,
     pub(super) checker: Arc<ChainChecker>,
+    pub(super) actions: Arc<ChainActions>,
     pub(super) reloader: Reloader,
 }
 
@@ -81,6 +83,7 @@ impl Keepers {
     pub(super) const fn alone(
         begins: Arc<BeginKeeper>,
         checker: Arc<ChainChecker>,
+        actions: Arc<ChainActions>,
         reloader: Reloader,
     ) -> Self {
         Self {
@@ -90,6 +93,7 @@ impl Keepers {
             changes: None,
             begins,
             checker,
+            actions,
             reloader,
         }
     }
@@ -230,6 +234,9 @@ impl ControlHandler {
                 self.keepers.begins.request(request, &Caller { number, stream }).await
             }
             Ok(ControlRequest::Resume(request)) => self.keepers.checker.request(request).await,
+            Ok(ControlRequest::Chain(request)) => {
+                self.keepers.actions.request(request, &self.node).await
+            }
             Ok(ControlRequest::Reloaded) => self.keepers.reloader.outcome(),
             Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
                 Some(keeper) => keeper.change(&change).await,

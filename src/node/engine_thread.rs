@@ -230,6 +230,11 @@ impl EngineThread {
                 // The inquiry may have ended.
                 let _ = reply.send(self.engine.testify(&chain, &claim));
             }
+            Event::Flush(chain, done) => {
+                if let Some(writer) = self.threads.writers.get(&chain) {
+                    writer.flush(done);
+                }
+            }
             Event::HomeChanges(counted) => self.keep(Task::Count(counted)),
             Event::Stop(_) => {}
         }

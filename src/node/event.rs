@@ -23,6 +23,8 @@ pub(super) enum Event {
     Prepared(Box<Input>, Option<Permit>),
     /// What this cosigner says about a vote that was seen on a chain.
     Testify(ChainId, Box<Claim>, oneshot::Sender<Option<Statement>>),
+    /// Reply when the watermark writes of this chain that were begun have returned.
+    Flush(ChainId, oneshot::Sender<()>),
     EngineStatus(oneshot::Sender<EngineStatus>),
     /// Shares or the member list change next: an older copy of this disk has to be known as one.
     HomeChanges(oneshot::Sender<()>),

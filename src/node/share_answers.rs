@@ -6,6 +6,7 @@ use serde::de::DeserializeOwned;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::begin_keeper::{BeginCall, BeginKeeper};
+use super::chain_actions::{ActionCall, ChainActions};
 use super::chain_check::{ChainChecker, CheckCall};
 use super::change_keeper::{ChangeCall, ChangeKeeper, WELCOME};
 use super::reload::{ReloadCall, Reloader};
@@ -29,6 +30,7 @@ pub(super) struct Answerer {
     pub(super) changes: Arc<ChangeKeeper>,
     pub(super) begins: Arc<BeginKeeper>,
     pub(super) checker: Arc<ChainChecker>,
+    pub(super) actions: Arc<ChainActions>,
 }
 
 /// How many steps are done at the same time. Each of 14 others may wait for one that waits for all others.
@@ -66,6 +68,9 @@ impl Answerer {
         }
         if let Ok(call) = self.open::<CheckCall>(from, call).await {
             return SecretJson::of(&self.checker.answer(call).await, b"");
+        }
+        if let Ok(call) = self.open::<ActionCall>(from, call).await {
+            return self.actions.answer(call).await;
         }
         if let Ok(call) = self.open::<ReloadCall>(from, call).await {
             return SecretJson::of(&self.reloader.answer(call).await, b"");

@@ -17,6 +17,7 @@ use tracing::{error, info, warn};
 use super::background::{readmit_voters, serve_raft_commands, tell_leader};
 use super::begin_keeper::BeginKeeper;
 use super::certificate_keeper::CertificateKeeper;
+use super::chain_actions::ChainActions;
 use super::chain_check::ChainChecker;
 use super::chains::{ChainParts, KeyFacts};
 use super::change_keeper::{ChangeKeeper, Parts};
@@ -428,7 +429,9 @@ impl Place {
         let Some(member) = &mut self.member else {
             let begins = BeginKeeper::start(me, home, chains, events, &parts.history, None);
             let checker = ChainChecker::start(me, watched, events, &parts.history, None);
-            return Ok(Keepers::alone(begins, checker, Reloader::new(origin, None)));
+            let reloader = Reloader::new(origin, None);
+            let actions = Arc::new(ChainActions::new(me, home, events, None, &reloader));
+            return Ok(Keepers::alone(begins, checker, actions, reloader));
         };
         let setup = &member.network.setup;
         let certificates = CertificateKeeper {
@@ -462,6 +465,8 @@ impl Place {
             ChainChecker::start(me, watched, events, &parts.history, Some(others.clone()));
         let members = Members { me, list: member.cluster.clone(), others: others.clone() };
         let reloader = Reloader::new(origin, Some(members));
+        let actions =
+            Arc::new(ChainActions::new(me, home, events, Some(others.clone()), &reloader));
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
         let members = MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup));
         let parts = Parts {
@@ -475,9 +480,9 @@ impl Place {
             control: control.clone(),
         };
         let changes = ChangeKeeper::start(parts, &self.options.start);
-        let answerer = Answerer { maker, reloader, changes, begins, checker };
+        let answerer = Answerer { maker, reloader, changes, begins, checker, actions };
         member.share_calls.begin(answerer.clone());
-        let Answerer { maker, reloader, changes, begins, checker } = answerer;
+        let Answerer { maker, reloader, changes, begins, checker, actions } = answerer;
         let (certificates, members, changes) = (Some(certificates), Some(members), Some(changes));
         Ok(Keepers {
             certificates,
@@ -486,6 +491,7 @@ impl Place {
             changes,
             begins,
             checker,
+            actions,
             reloader,
         })
     }

@@ -174,14 +174,14 @@ impl StatusSource {
 
     /// What an operator has started on this cosigner, and is not finished yet.
     fn pending(&self) -> Vec<PendingAction> {
-        let Keepers { begins, shares, reloader, .. } = &self.keepers;
+        let Keepers { actions, begins, shares, reloader, .. } = &self.keepers;
         let imports = shares.iter().flat_map(|shares| shares.chains_with_shard());
         let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| PendingAction {
             chain_id: Some(chain.to_string()),
             text: format!("the key of chain {chain} is imported, but not on all cosigners yet"),
             remedy: "run the same command on the others, each with its own file, before this cosigner restarts".to_owned(),
         });
-        imports.chain(begins.pending()).chain(reloader.pending()).collect()
+        imports.chain(begins.pending()).chain(actions.pending()).chain(reloader.pending()).collect()
     }
 
     fn is_removed(&self) -> bool {

@@ -9,6 +9,7 @@ use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use tokio::sync::mpsc::UnboundedSender;
+use tokio::sync::oneshot;
 use tracing::error;
 
 use super::event::Event;
@@ -31,6 +32,8 @@ enum Job {
     Write(Transition),
     /// The disk is known to be current: from now on every write also goes to the boot record (I8).
     Prove(BootRecordSlot),
+    /// Reply when all earlier jobs are done.
+    Flush(oneshot::Sender<()>),
 }
 
 impl Writer {
@@ -52,6 +55,11 @@ impl Writer {
                 let (written, hrs) = match job {
                     Job::Write(next) => (file.commit(&next).map(Some), next.record().hrs()),
                     Job::Prove(slot) => (file.prove(slot).map(|()| None), None),
+                    Job::Flush(done) => {
+                        // The caller may have stopped waiting.
+                        let _ = done.send(());
+                        continue;
+                    }
                 };
                 let ended = Instant::now();
                 let input = match written {
@@ -74,6 +82,12 @@ impl Writer {
     /// Hands a record over. `false` if the thread is gone.
     pub(super) fn write(&self, transition: Transition) -> bool {
         self.jobs.send(Job::Write(transition)).is_ok()
+    }
+
+    /// Replies when every record that was handed over is written, or has failed.
+    pub(super) fn flush(&self, done: oneshot::Sender<()>) {
+        // If the thread is gone, the caller sees that `done` was dropped.
+        let _ = self.jobs.send(Job::Flush(done));
     }
 
     pub(super) fn handle(&self) -> WriterHandle {
@@ -101,7 +115,7 @@ impl WriterHandle {
 /// the queue to see that stays in `taken` for the next call. `None` once all senders are gone.
 fn next(queue: &mpsc::Receiver<Job>, taken: &mut Option<Job>) -> Option<Job> {
     let mut job = taken.take().or_else(|| queue.recv().ok())?;
-    while matches!(job, Job::Write(_))
+    while matches!(&job, Job::Write(next) if next.may_be_skipped())
         && let Ok(later) = queue.try_recv()
     {
         if !matches!(later, Job::Write(_)) {
@@ -120,6 +134,19 @@ mod tests {
     use super::*;
     use crate::types::{Height, Round, Step, UnixMillis};
     use crate::watermark::{self, BootRecord, Mark, Record, Tag, transition};
+
+    #[test]
+    fn a_record_that_lifts_a_ceiling_is_never_skipped() {
+        let own = Record::never_signed(UnixMillis(1));
+        let (jobs, queue) = mpsc::channel();
+        for event in [watermark::Event::SetCeiling(None), watermark::Event::HandOver] {
+            jobs.send(Job::Write(transition(Some(&own), event, UnixMillis(1)).unwrap())).unwrap();
+        }
+        drop(jobs);
+
+        let mut taken = None;
+        assert_eq!(std::iter::from_fn(|| next(&queue, &mut taken)).count(), 2);
+    }
 
     #[test]
     fn of_the_records_that_wait_only_the_newest_is_written() {
@@ -149,7 +176,7 @@ mod tests {
         while let Some(job) = next(&queue, &mut taken) {
             done.push(match job {
                 Job::Write(next) => next.record().hrs(),
-                Job::Prove(_) => None,
+                Job::Prove(_) | Job::Flush(_) => None,
             });
         }
         assert_eq!(done, [Some(hrs(3)), None, Some(hrs(5))]);

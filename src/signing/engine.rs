@@ -229,6 +229,9 @@ impl<R: TryCryptoRng> Engine<R> {
             Input::Resume(chain, above) => {
                 cx.change_record(chain, |own, chain| own.resume(chain, above, wall));
             }
+            Input::Command(chain, command) => {
+                cx.change_record(chain, |own, chain| own.command(chain, command, wall));
+            }
             Input::Unserved(key, record) => self.recovery.hold_unserved(key, record),
             Input::Misfit { chain, why } => cx.misfits.set(chain, why, now),
             Input::Members(members) => self.set_members(members),
@@ -814,6 +817,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 watermark: cx.participant.record(chain).and_then(Record::hrs),
                 ceiling: cx.participant.record(chain).and_then(Record::ceiling),
                 record: cx.participant.record(chain).cloned(),
+                settled_setup: cx.participant.settled_setup(chain),
                 nonces_ready,
                 misfit: self.misfit(chain),
                 unable: cx.inability(chain, cx.me),

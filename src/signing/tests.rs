@@ -7,6 +7,7 @@ mod cheats;
 mod cheats_stop;
 mod cheats_walks;
 mod cluster;
+mod commands;
 mod deputies;
 mod extensions;
 mod failover;

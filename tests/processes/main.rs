@@ -53,6 +53,7 @@ mod compat {
 mod keys {
     pub mod another_chain;
     pub mod begin;
+    pub mod chain_commands;
     pub mod horcrux_shards;
     pub mod keys_while_running;
     pub mod migration;

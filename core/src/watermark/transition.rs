@@ -23,9 +23,9 @@ use crate::types::{Height, Hrs, Threshold, UnixMillis};
 /// Something that can change the state of a key on one cosigner.
 #[derive(Clone, Copy, Debug)]
 pub enum Event<'a> {
-    /// `state ceiling` sets or removes the ceiling.
+    /// `state ceiling`, `chain pause` and `resume` set or remove the ceiling.
     SetCeiling(Option<Height>),
-    /// `state export` and `share export` give the key to another signer.
+    /// `chain export`, `state export` and `share export` give the key to another signer.
     HandOver,
     /// `state raise`: the operator says that no signer has signed above this height.
     Raise(Height, FileCondition),
@@ -180,6 +180,12 @@ impl Transition {
     /// The next record.
     pub const fn record(&self) -> &Record {
         &self.record
+    }
+
+    /// Whether a later transition may be written in its place. Only this one can lift its limit in
+    /// the file.
+    pub fn may_be_skipped(&self) -> bool {
+        self.lifts == Lifts::Nothing
     }
 
     /// The next record, with the limits of `current` that this transition may not lift.

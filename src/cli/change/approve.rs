@@ -6,6 +6,7 @@ use std::io::{self, BufRead as _, Read as _, Write as _};
 
 use super::{ask, members};
 use crate::cli::address::chain_id;
+use crate::cli::chain::proposal;
 use crate::cli::{Failure, begin, note, print};
 use crate::custody::{Change, Machine, Role};
 use crate::home::{Home, KnownMembers};
@@ -15,7 +16,7 @@ use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 /// What is read of an answer, in bytes.
 const LONGEST_ANSWER: u64 = 256;
 
-/// Approve what another cosigner has proposed: a change of members, or that a key begins to sign
+/// Approve what another cosigner has proposed: a change of members, that a key begins to sign, or a `chain` command
 ///
 /// No cosigner changes who holds the key because another one says so. This shows what would change, and asks for the number that each new
 /// machine shows **on its own screen**, or else for `y`. The change is carried out when all have approved and run; `cosigner status`
@@ -46,7 +47,7 @@ pub(super) struct Answers {
     /// The number that a new machine shows, instead of typing it; may be repeated
     #[arg(long, value_name = "DIGITS")]
     number: Vec<String>,
-    /// Do not ask for `y`. Numbers are needed all the same
+    /// Do not ask for `y`. Numbers are needed all the same, and a `chain` command needs --chain-id
     #[arg(long)]
     yes: bool,
 }
@@ -62,11 +63,21 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     if let Some(chain) = &args.chain_id {
+        if proposal::approve_proposed(home, Some(chain), args.answers.yes)? {
+            return Ok(());
+        }
         return Err(Failure::usage(format!(
             "nothing to approve for chain {chain}: no reachable cosigner has a pending proposal"
         )));
     }
-    let ControlReply::Proposed { change, by } = ask(home, ChangeRequest::Show)? else {
+
+    let shown = ask(home, ChangeRequest::Show);
+    // A script that expects a change of members must not stop or resume a chain by accident.
+    let is_interactive = !args.answers.yes && args.answers.number.is_empty();
+    if shown.is_err() && is_interactive && proposal::approve_proposed(home, None, false)? {
+        return Ok(());
+    }
+    let ControlReply::Proposed { change, by } = shown? else {
         return Err(Failure::failed("the node names no change"));
     };
     note(format_args!("{} approved this change:", members_and_verb(&by, "has", "have")));
@@ -75,6 +86,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 fn withdraw(home: &Home) -> Result<(), Failure> {
     let Withdrawal { changed, concerned, ways_back } = begin::withdraw(home)?;
+    let actions = proposal::withdraw(home);
     // A node alone has no members to change.
     let may_be_change = !changed && home.cluster_toml().exists();
     let was_change = may_be_change
@@ -84,13 +96,16 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
         (_, true) => {
             "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it"
         }
+        _ if !actions.is_empty() => {
+            "withdrawn on this member. `cosigner chain list` shows whether it was carried out already"
+        }
         _ => "no approval waits on this member",
     };
     let line = |(chain, way)| match concerned.contains(chain) {
         true => begin::way_back(chain, way),
         false => format!("chain {chain} is signed for here: no other signer may use its key\n"),
     };
-    let lines: String = ways_back.iter().map(line).collect();
+    let lines: String = [actions].into_iter().chain(ways_back.iter().map(line)).collect();
     let is_closed =
         ways_back.iter().any(|(chain, way)| concerned.contains(chain) && !way.is_open());
     match is_closed {

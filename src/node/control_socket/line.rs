@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::custody::{Change, SecretJson, Shard};
 use crate::home::{Home, MemberChange};
 use crate::node::begin_keeper::{BeginRequest, Beginning, Withdrawal};
+use crate::node::chain_actions::{ChainReply, ChainRequest};
 use crate::node::chain_check::{KeyReports, ResumeRequest};
 use crate::node::change_keeper::ChangeRequest;
 use crate::node::reload::Reload;
@@ -20,8 +21,10 @@ use crate::protocol::Certificates;
 use crate::rpc::RpcUrls;
 use crate::types::{CertificatePin, ChainId, MemberId};
 
-/// Longest line in bytes, with its line end.
+/// Longest request in bytes, with its line end.
 pub(super) const MOST_BYTES: usize = 4096;
+/// A reply may report on every chain, or on every cosigner.
+const MAX_REPLY_BYTES: u64 = 1 << 20;
 /// How long the node may take for a request. A change of leader takes a second or two.
 pub(super) const ANSWERING: Duration = Duration::from_secs(10);
 /// How long a command waits for the reply: longer than the node may take.
@@ -43,6 +46,8 @@ pub enum ControlRequest {
     Begin(BeginRequest),
     /// Resume a suspended key on all its holders.
     Resume(ResumeRequest),
+    /// Pause, resume, export or remove a chain on all its holders.
+    Chain(ChainRequest),
     /// Make a key with all members. Replies follow until it is there.
     NewKey {
         chain: ChainId,
@@ -102,6 +107,7 @@ pub enum ControlReply {
     Beginning(Beginning),
     Withdrawn(Withdrawal),
     Keys(KeyReports),
+    Chain(ChainReply),
     /// A step of making shares is done. More replies follow.
     Step {
         what: String,
@@ -169,7 +175,7 @@ impl NodeCall {
     pub fn next(&mut self, limit: Duration) -> io::Result<Option<ControlReply>> {
         self.replies.get_ref().set_read_timeout(Some(limit))?;
         let mut line = String::new();
-        self.replies.by_ref().take(MOST_BYTES as u64).read_line(&mut line)?;
+        self.replies.by_ref().take(MAX_REPLY_BYTES).read_line(&mut line)?;
         if line.is_empty() { Ok(None) } else { Ok(Some(serde_json::from_str(&line)?)) }
     }
 }

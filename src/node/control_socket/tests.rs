@@ -35,8 +35,11 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
     let begins = BeginKeeper::start(me, home, [].iter(), &events, &History::default(), None);
     let checker = ChainChecker::start(me, std::iter::empty(), &events, &History::default(), None);
-    let keepers =
-        Keepers { certificates: Some(certificates), ..Keepers::alone(begins, checker, reloader) };
+    let actions = Arc::new(ChainActions::new(me, home, &events, None, &reloader));
+    let keepers = Keepers {
+        certificates: Some(certificates),
+        ..Keepers::alone(begins, checker, actions, reloader)
+    };
     let node = StatusSource {
         me,
         cluster: Some(watch::Sender::new(cluster).subscribe()),

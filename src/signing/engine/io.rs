@@ -13,9 +13,12 @@ use crate::raft::Settled;
 use crate::signing::coordinator::raw_session::RawReply;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::task::{Computed, Task};
-use crate::types::{ChainId, Height, Hrs, Incarnation, KeyId, MemberId, Signature, Threshold};
+use crate::types::{
+    ChainId, Height, Hrs, Incarnation, KeyId, MemberId, SetupHash, Signature, Threshold,
+};
 use crate::watermark::{Mark, Record, Told, Transition, Watermarked};
 use cosigner_core::key::ChainKey;
+use cosigner_core::participant::KeyCommand;
 use cosigner_core::participant::Starting;
 use cosigner_core::provenance::ForeignVote;
 use cosigner_core::recovery::{UnconfiguredChain, UnservedKey};
@@ -153,6 +156,8 @@ pub enum Input {
     Suspend(ChainId, Box<ForeignVote>),
     /// An operator says that the other signer has stopped, and has signed nothing above this height.
     Resume(ChainId, Height),
+    /// A threshold of operators have approved this.
+    Command(ChainId, KeyCommand),
     /// This member holds this of a chain that the process does not serve, and its file has this record.
     Unserved(UnservedKey, Option<Record>),
     /// A validator of this node requests something that the settings rule out, or has stopped doing
@@ -345,6 +350,8 @@ pub struct ChainSnapshot {
     pub ceiling: Option<Height>,
     /// The whole record, also if its write is in flight.
     pub record: Option<Record>,
+    /// The hash of its shares, unless their holders are changing.
+    pub settled_setup: Option<SetupHash>,
     /// The number of nonce commitments held of the member with the fewest.
     pub nonces_ready: usize,
     /// What a validator requests that the settings of a member rule out.

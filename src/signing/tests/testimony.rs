@@ -17,7 +17,7 @@ fn testimony(cluster: &Cluster, height: i64, seconds: i64) -> Testimony {
     cluster.nodes[&id(1)].engine.testify(&chain(), &claim).unwrap().testimony
 }
 
-fn foreign_vote(height: i64) -> Input {
+pub(super) fn foreign_vote(height: i64) -> Input {
     let (key, fields) = (SigningKey::from_bytes(&[7; 32]), precommit(height, 2, 6));
     let verifier = Verifier::new(&PublicKey::ed25519(key.verifying_key().to_bytes())).unwrap();
     let signature = key.sign(&sign_bytes(&chain(), &fields)).to_bytes();
@@ -41,7 +41,7 @@ fn resume(height: i64) -> Input {
 }
 
 /// Returns the state on the disk of member 1 after the input.
-fn state_after(cluster: &mut Cluster, input: Input) -> KeyState {
+pub(super) fn state_after(cluster: &mut Cluster, input: Input) -> KeyState {
     cluster.input(id(1), input);
     cluster.run();
     cluster.nodes[&id(1)].file.record().state()

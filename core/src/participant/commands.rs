@@ -1,0 +1,65 @@
+//! Pausing, resuming and handing over a key while its cosigner is running.
+//!
+//! These are the events of `state ceiling` and `state export`. The caller has to know that a
+//! threshold of operators have approved the command.
+
+use super::Participant;
+use crate::types::{ChainId, Height, SetupHash, UnixMillis};
+use crate::watermark::{Event, FileCondition, Transition};
+
+/// What operators can do to the key of a running cosigner.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyCommand {
+    /// Sets a ceiling, unless there is a lower one.
+    Pause(Height),
+    /// Removes the ceiling of an active key.
+    Unpause {
+        /// Another signer may have signed up to this height.
+        above: Option<Height>,
+    },
+    /// Gives the key to another signer.
+    HandOver,
+}
+
+impl Participant {
+    /// Applies a command. Returns the record to write, or `None` if the command does not apply.
+    pub fn command(
+        &mut self,
+        chain: &ChainId,
+        command: KeyCommand,
+        now: UnixMillis,
+    ) -> Option<Transition> {
+        let state = self.chains.get(chain)?;
+        let record = &state.record;
+        match command {
+            // Raising a ceiling would lift it for some heights, which nobody has approved.
+            KeyCommand::Pause(height) if record.set_ceiling().is_some_and(|set| set < height) => {
+                None
+            }
+            KeyCommand::Pause(height) => self.activate(chain, Event::SetCeiling(Some(height)), now),
+
+            // The other signer has signed more than this watermark shows.
+            KeyCommand::HandOver if record.suspended_at().is_some() => None,
+            KeyCommand::HandOver => self.activate(chain, Event::HandOver, now),
+
+            // The raise below would activate the key.
+            KeyCommand::Unpause { .. } if !record.state().is_active() => None,
+            KeyCommand::Unpause { above } => {
+                if let Some(above) = above {
+                    record.allows_rise_to(above, now, state.height_jump).then_some(())?;
+                    // The next transition includes this one, so no crash can separate them (I2).
+                    let _raised =
+                        self.activate(chain, Event::Raise(above, FileCondition::Current), now);
+                }
+                self.activate(chain, Event::SetCeiling(None), now)
+            }
+        }
+    }
+
+    /// The hash of the shares with which this cosigner signs. `None` while their holders are
+    /// changing, because cosigners that it does not know of may then have signed.
+    pub fn settled_setup(&self, chain: &ChainId) -> Option<SetupHash> {
+        let state = self.chains.get(chain)?;
+        (!state.signers().is_changing).then_some(state.key.setup)
+    }
+}

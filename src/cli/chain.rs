@@ -1,0 +1,71 @@
+//! `chain`: the commands for one chain of a running cosigner.
+
+mod export;
+mod pause;
+pub(super) mod proposal;
+mod remove;
+pub(super) mod unpause;
+
+use super::chain_table::ChainTable;
+use super::running::{Running, RunningArgs};
+use super::{Failure, print, resume};
+use crate::home::Home;
+
+/// List, pause, resume, export or remove chains while the cosigners are running
+///
+/// Run a command on one cosigner. In a cluster, it takes effect on all cosigners once a threshold of operators have approved it: run
+/// `cosigner approve` on the others within 10 minutes. A script runs the same command on each instead. Other chains keep signing.
+#[derive(Debug, clap::Subcommand)]
+#[command(after_help = "\
+Examples:
+  cosigner chain list
+  cosigner chain pause --chain-id cosmoshub-4 --at-height 21000000
+  cosigner chain export --chain-id cosmoshub-4 > priv_validator_state.json")]
+pub(super) enum ChainCommand {
+    List(ListArgs),
+    Pause(pause::Args),
+    #[command(after_help = "\
+Example:
+  cosigner chain resume --chain-id cosmoshub-4
+
+This is the same command as `cosigner resume`.")]
+    Resume(resume::Args),
+    Export(export::Args),
+    Remove(remove::Args),
+}
+
+/// Show one row for each chain, those with problems first
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  cosigner chain list")]
+pub(super) struct ListArgs {
+    /// Print the rows as JSON
+    #[arg(long)]
+    json: bool,
+    #[command(flatten)]
+    running: RunningArgs,
+}
+
+pub(super) fn run(home: &Home, command: &ChainCommand) -> Result<(), Failure> {
+    match command {
+        ChainCommand::List(args) => list(home, args),
+        ChainCommand::Pause(args) => pause::run(home, args),
+        ChainCommand::Resume(args) => resume::run(home, args),
+        ChainCommand::Export(args) => export::run(home, args),
+        ChainCommand::Remove(args) => remove::run(home, args),
+    }
+}
+
+fn list(home: &Home, args: &ListArgs) -> Result<(), Failure> {
+    let status = Running::of(home, &args.running)?.status()?;
+    if status.overview.len() < status.chains.len() {
+        return Err(Failure::failed(
+            "the running cosigner is of an earlier release; use `cosigner status`",
+        ));
+    }
+
+    if args.json {
+        let rows = serde_json::to_string_pretty(&status.overview).map_err(Failure::failed)?;
+        return print(&format!("{rows}\n"));
+    }
+    print(&ChainTable(&status.overview).to_string())
+}

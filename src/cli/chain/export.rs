@@ -1,0 +1,191 @@
+//! `chain export`.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::proposal::{LastSigned, is_applied, propose, reports, waiting};
+use crate::cli::address::chain_id;
+use crate::cli::begin::chosen_key;
+use crate::cli::state::{verifies, words};
+use crate::cli::{Failure, note, print};
+use crate::custody::{ChainAction, ChainProposal, ExportError, HolderReports, HolderState};
+use crate::fs::write_new;
+use crate::home::Home;
+use crate::privval::VoteEncoding;
+use crate::types::{ChainId, Hrs, PublicKey};
+use crate::watermark::to_cometbft_state;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How often the cosigners are asked after the first of them has carried the export out: 10 seconds.
+const MAX_POLLS_AFTER_APPROVAL: u32 = 100;
+
+/// Stop signing for a chain on all cosigners, and write its final state for the next signer
+///
+/// Waits for the approvals, hands the key over on every cosigner, and writes the highest state of all as CometBFT's
+/// `priv_validator_state.json`. All cosigners must be online. The file is written only when none of them can sign any more, so the next
+/// signer may start as soon as this command succeeds. If it was interrupted, run it again.
+///
+/// Afterwards, run `cosigner chain remove`. To take the chain back, use `cosigner begin`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  cosigner chain export --chain-id cosmoshub-4 > priv_validator_state.json
+
+Exit codes: 0 the next signer may start; 1 a cosigner does not answer, or the approvals did not come; 3 these cosigners do not have the
+last state, the file exists, or you said no.")]
+pub(in crate::cli) struct Args {
+    /// The chain; may be left out if the home has only one
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// Write to this new file (mode 0600), not to standard output
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
+    if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
+        return Err(Failure::refused(format!(
+            "--out {}: exists already; give another name",
+            path.display()
+        )));
+    }
+
+    let (before, _) = reports(home, &chain)?;
+    before.check_complete().map_err(|error| failure(&chain, &error))?;
+    if before.final_state().is_err() {
+        let (proposal, after) = propose(home, &chain, ChainAction::Export, &before)?;
+        wait_for_handover(home, &proposal, after)?;
+    }
+
+    let (holders, last_signed) = reports(home, &chain)?;
+    let highest = holders.final_state().map_err(|error| failure(&chain, &error))?;
+    let (hrs, text) = state_file(&chain, &key, highest, &last_signed);
+    match &args.out {
+        Some(path) => {
+            write_new(path, text.as_bytes()).map_err(Failure::could_not("write", path))?
+        }
+        None => print(&text)?,
+    }
+
+    note(format_args!("chain {chain} is handed over on all cosigners, at {}.", words(hrs)));
+    if before
+        .reports()
+        .all(|report| report.state != HolderState::Active || report.ceiling.is_some())
+    {
+        note(format_args!(
+            "WARNING: the chain was paused or handed over before this command. If another signer has signed since, use its state, \
+             not this file."
+        ));
+    }
+    note(format_args!(
+        "The next signer may start now, with this state file. Run `cosigner chain remove --chain-id {chain}` first if it is a remote \
+         signer: until then these cosigners compete for the node's connection."
+    ));
+    Ok(())
+}
+
+fn wait_for_handover(
+    home: &Home,
+    proposal: &ChainProposal,
+    mut holders: HolderReports,
+) -> Result<(), Failure> {
+    let chain = &proposal.chain;
+    if !is_applied(proposal, &holders) {
+        note(format_args!("{}. Waiting…", waiting(proposal, &holders)));
+    }
+
+    let mut polls_after_approval = 0;
+    while let Err(error) = holders.final_state() {
+        if is_applied(proposal, &holders) {
+            polls_after_approval += 1;
+        } else if holders.approvers(proposal).is_empty() {
+            return Err(Failure::failed(format!(
+                "the export of chain {chain} was withdrawn or has expired. DO NOT START another signer"
+            )));
+        }
+        if polls_after_approval > MAX_POLLS_AFTER_APPROVAL {
+            return Err(failure(chain, &error));
+        }
+
+        std::thread::sleep(POLL_INTERVAL);
+        holders = reports(home, chain)?.0;
+    }
+    Ok(())
+}
+
+/// The state and the text of its file. A signature at or above the watermarks lets the node repeat its last vote.
+fn state_file(
+    chain: &ChainId,
+    key: &PublicKey,
+    highest: Option<Hrs>,
+    last_signed: &LastSigned,
+) -> (Option<Hrs>, String) {
+    let signed = last_signed.as_ref().and_then(|(sign_bytes, signature)| {
+        let (signed_chain, fields) = VoteEncoding::parse_any(&sign_bytes.0).ok()?;
+        let is_last = signed_chain == *chain && Some(fields.hrs()) >= highest;
+        let pair = (sign_bytes.0.as_slice(), signature.0.as_slice());
+        (is_last && verifies(key, pair.0, pair.1)).then_some((fields.hrs(), pair))
+    });
+
+    let hrs = signed.map(|(hrs, _)| hrs).or(highest);
+    (hrs, to_cometbft_state(hrs, signed.map(|(_, pair)| pair)))
+}
+
+fn failure(chain: &ChainId, error: &ExportError) -> Failure {
+    let message = format!("chain {chain} is not exported, so DO NOT START another signer: {error}");
+    match error {
+        ExportError::Staged(_) | ExportError::Suspended(_) => Failure::refused(message),
+        ExportError::NotHandedOver(_) => {
+            Failure::failed(format!("{message}. Run `cosigner chain export` again"))
+        }
+        ExportError::Unheard(_) | ExportError::SharesChanging => Failure::failed(message),
+    }
+}
+
+/// What `cosigner approve` says.
+pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
+    holders.final_state().map_err(|error| failure(chain, &error))?;
+    print(&format!(
+        "chain {chain} is handed over on all cosigners. `cosigner chain export` writes its state file\n"
+    ))
+}
+
+#[cfg(test)]
+mod tests {
+    use ed25519_dalek::{Signer as _, SigningKey};
+
+    use super::*;
+    use crate::custody::Bytes;
+    use crate::privval::{Fields, Vote, VoteKind, sign_bytes};
+    use crate::types::{Height, Round, Timestamp};
+
+    #[test]
+    fn a_replicated_signature_is_exported_only_if_it_verifies_and_no_watermark_is_higher() {
+        let (chain, signer) = (ChainId::new("c").unwrap(), SigningKey::from_bytes(&[3; 32]));
+        let key = PublicKey::ed25519(signer.verifying_key().to_bytes());
+        let vote = |height| {
+            let (height, round) = (Height::new(height).unwrap(), Round::new(0).unwrap());
+            Fields::Vote(Vote {
+                kind: VoteKind::Prevote,
+                height,
+                round,
+                block_id: None,
+                timestamp: Timestamp::GO_ZERO,
+            })
+        };
+        let export = |signed_height, by: &SigningKey| {
+            let bytes = sign_bytes(&chain, &vote(signed_height));
+            let signature = Bytes(by.sign(&bytes).to_bytes().to_vec());
+            let (hrs, text) =
+                state_file(&chain, &key, Some(vote(5).hrs()), &Some((Bytes(bytes), signature)));
+            (hrs.unwrap().height.get(), text.contains("signature"))
+        };
+
+        assert_eq!(
+            [4, 5, 6].map(|height| export(height, &signer)),
+            [(5, false), (5, true), (6, true)]
+        );
+        assert_eq!(export(6, &SigningKey::from_bytes(&[4; 32])), (5, false));
+    }
+}

@@ -1,0 +1,93 @@
+//! `chain pause`.
+
+use super::proposal::{self, check_quorum, propose, reports};
+use crate::cli::address::chain_id;
+use crate::cli::begin::chosen_key;
+use crate::cli::state::height;
+use crate::cli::{Failure, print};
+use crate::custody::{ChainAction, HolderReports, HolderState};
+use crate::home::Home;
+use crate::types::{ChainId, Height, name_members};
+
+/// Stop signing for a chain, now or after a height
+///
+/// Sets the same ceiling on all running cosigners. It survives restarts, and `cosigner resume` removes it. Once the ceiling is reached,
+/// /readyz reports `ceiling_reached`.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  cosigner chain pause --chain-id cosmoshub-4 --at-height 21000000
+  cosigner chain pause --chain-id cosmoshub-4
+
+Exit codes: 0 approved, or paused on all; 1 some cosigners do not have the ceiling; 2 the key is not active; 3 a later height is
+signed already, or you said no.")]
+pub(in crate::cli) struct Args {
+    /// The chain; may be left out if the home has only one
+    #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
+    chain_id: Option<ChainId>,
+    /// The last height to sign [default: the one after the current height]
+    #[arg(long, value_name = "H", value_parser = height)]
+    at_height: Option<Height>,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    let (chain, _) = chosen_key(home, args.chain_id.as_ref())?;
+    let (before, _) = reports(home, &chain)?;
+    check_quorum(&before)?;
+    if before.reports().all(|report| report.state != HolderState::Active) {
+        return Err(Failure::usage(format!(
+            "the key of chain {chain} is not active; see `cosigner chain list`"
+        )));
+    }
+
+    let height = args.at_height.map(Height::get);
+    if let Some(height) = height {
+        check_height(&chain, height, &before)?;
+    }
+    let (proposal, after) = propose(home, &chain, ChainAction::Pause(height), &before)?;
+    proposal::conclude(home, &proposal, &after)
+}
+
+fn check_height(chain: &ChainId, height: i64, holders: &HolderReports) -> Result<(), Failure> {
+    let lowest = holders.reports().filter_map(|report| report.ceiling).min();
+    if let Some(ceiling) = lowest.filter(|ceiling| *ceiling < height) {
+        return Err(Failure::refused(format!(
+            "chain {chain} has a ceiling of {ceiling}. To pause later, run `cosigner resume --chain-id {chain}` first"
+        )));
+    }
+    match signed_above(height, holders) {
+        Some(signed) => Err(Failure::refused(format!(
+            "chain {chain} is already signed up to height {signed}. Nothing was changed"
+        ))),
+        None => Ok(()),
+    }
+}
+
+fn signed_above(height: i64, holders: &HolderReports) -> Option<i64> {
+    holders.highest().map(|hrs| hrs.height.get()).filter(|signed| *signed > height)
+}
+
+pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
+    let Some(ceiling) = holders.reports().filter_map(|report| report.ceiling).min() else {
+        return Err(Failure::failed(format!("chain {chain} is not paused: its key is not active")));
+    };
+    if let Some(signed) = signed_above(ceiling, holders) {
+        return Err(Failure::refused(format!(
+            "chain {chain} is paused, but it was signed up to height {signed}, above the ceiling of {ceiling}. Another signer must not \
+             start from the ceiling: use `cosigner chain export`"
+        )));
+    }
+
+    let mut missing = holders.members(|report| report.ceiling != Some(ceiling));
+    missing.extend(holders.unheard());
+    if !missing.is_empty() {
+        return Err(Failure::failed(format!(
+            "chain {chain} has a ceiling of {ceiling}, but not on {}. Do not start another signer. When all cosigners are online, run \
+             `cosigner chain pause --chain-id {chain} --at-height {ceiling}`",
+            name_members(&missing)
+        )));
+    }
+    print(&format!(
+        "chain {chain} is paused on all cosigners: nothing above height {ceiling} is signed\n"
+    ))
+}

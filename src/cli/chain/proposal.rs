@@ -1,0 +1,194 @@
+//! Proposing and approving an action on a chain.
+
+use std::io::{self, IsTerminal as _};
+
+use super::{export, pause, remove, unpause};
+use crate::cli::change::approve::is_confirmed;
+use crate::cli::running::ask;
+use crate::cli::{Failure, note, print};
+use crate::custody::{APPROVAL_TIMEOUT, Bytes, ChainAction, ChainProposal, HolderReports};
+use crate::home::Home;
+use crate::node::{ChainReply, ChainRequest, ControlReply, ControlRequest, ask_node};
+use crate::types::{ChainId, members_and_verb};
+
+/// The sign bytes and the signature of a vote, not verified.
+pub(super) type LastSigned = Option<(Bytes, Bytes)>;
+
+pub(super) fn request(home: &Home, request: ChainRequest) -> Result<ChainReply, Failure> {
+    match ask(home, &ControlRequest::Chain(request))? {
+        ControlReply::Chain(reply) => Ok(reply),
+        other => Err(unexpected(&other)),
+    }
+}
+
+pub(super) fn unexpected(reply: &dyn std::fmt::Debug) -> Failure {
+    Failure::failed(format!("unexpected reply from the running cosigner: {reply:?}"))
+}
+
+pub(super) fn reports(
+    home: &Home,
+    chain: &ChainId,
+) -> Result<(HolderReports, LastSigned), Failure> {
+    reports_after(home, ChainRequest::Report(chain.clone()))
+}
+
+fn reports_after(home: &Home, asked: ChainRequest) -> Result<(HolderReports, LastSigned), Failure> {
+    match request(home, asked)? {
+        ChainReply::Reports { holders, last_signed } => Ok((holders, last_signed)),
+        other => Err(unexpected(&other)),
+    }
+}
+
+/// A cosigner of an earlier release has no proposals.
+fn proposals(home: &Home, asked: ChainRequest) -> Vec<ChainProposal> {
+    match ask_node(home, &ControlRequest::Chain(asked)) {
+        Ok(ControlReply::Chain(ChainReply::Proposals(proposals))) => proposals,
+        _ => Vec::new(),
+    }
+}
+
+/// The proposals for a chain that are approved on some holder, and not carried out there.
+pub(super) fn open_proposals(holders: &HolderReports) -> impl Iterator<Item = &ChainProposal> {
+    holders
+        .reports()
+        .filter_map(|report| report.approved.as_ref().filter(|it| report.applied != Some(it.id)))
+}
+
+/// Approves an action as the operator's own command. If another operator has proposed the same, this
+/// joins that proposal. Returns the reports afterwards.
+pub(super) fn propose(
+    home: &Home,
+    chain: &ChainId,
+    action: ChainAction,
+    before: &HolderReports,
+) -> Result<(ChainProposal, HolderReports), Failure> {
+    // The lowest ID, so that operators who have proposed at the same moment meet at the next attempt.
+    let open = open_proposals(before).filter(|open| open.action == action && open.chain == *chain);
+    let id =
+        open.map(|open| open.id).min().map_or_else(getrandom::u64, Ok).map_err(Failure::failed)?;
+    let proposal = ChainProposal { id, chain: chain.clone(), action };
+
+    // In a script, the command itself is the operator's word.
+    let after = confirm_and_approve(home, &proposal, !io::stdin().is_terminal())?;
+    Ok((proposal, after))
+}
+
+/// `cosigner approve`: approves what another operator has proposed. Returns whether there was a proposal.
+pub(in crate::cli) fn approve_proposed(
+    home: &Home,
+    only: Option<&ChainId>,
+    yes: bool,
+) -> Result<bool, Failure> {
+    let mut open = proposals(home, ChainRequest::Proposals);
+    open.retain(|proposal| only.is_none_or(|chain| *chain == proposal.chain));
+    let Some(proposal) = open.first() else { return Ok(false) };
+    if open.iter().any(|other| other.chain == proposal.chain && other.action != proposal.action) {
+        return Err(Failure::usage(format!(
+            "different actions are proposed for chain {}; see `cosigner status`. Run the intended command here instead",
+            proposal.chain
+        )));
+    }
+
+    let (before, _) = reports(home, &proposal.chain)?;
+    note(format_args!(
+        "{} proposed:",
+        members_and_verb(&before.approvers(proposal), "has", "have")
+    ));
+    let after = confirm_and_approve(home, proposal, yes)?;
+    conclude(home, proposal, &after).map(|()| true)
+}
+
+/// Takes back the open approvals of this cosigner. Returns a line for each.
+pub(in crate::cli) fn withdraw(home: &Home) -> String {
+    let line = |proposal: &ChainProposal| format!("withdrawn: {}\n", description(proposal).0);
+    proposals(home, ChainRequest::Withdraw).iter().map(line).collect()
+}
+
+fn confirm_and_approve(
+    home: &Home,
+    proposal: &ChainProposal,
+    yes: bool,
+) -> Result<HolderReports, Failure> {
+    let (effect, question) = description(proposal);
+    note(format_args!("  {effect}"));
+    if !yes && !is_confirmed(question)? {
+        return Err(Failure::refused("nothing was approved"));
+    }
+    Ok(reports_after(home, ChainRequest::Approve(proposal.clone()))?.0)
+}
+
+/// What a proposal does, and the question to its operators.
+fn description(ChainProposal { chain, action, .. }: &ChainProposal) -> (String, &'static str) {
+    const OTHER_SIGNERS: &str =
+        "Is every other signer of this key stopped and disabled, even one that has not signed yet?";
+    const MISSES_BLOCKS: &str = "The validator will miss blocks. Approve?";
+    match action {
+        ChainAction::Pause(Some(height)) => {
+            (format!("pause chain {chain} after height {height}"), MISSES_BLOCKS)
+        }
+        ChainAction::Pause(None) => (format!("pause chain {chain} now"), MISSES_BLOCKS),
+        ChainAction::Resume(Some(height)) => {
+            (format!("resume chain {chain} above height {height}"), OTHER_SIGNERS)
+        }
+        ChainAction::Resume(None) => (
+            format!(
+                "resume chain {chain} from its watermark. No other signer may have signed with the key"
+            ),
+            OTHER_SIGNERS,
+        ),
+        ChainAction::Export => (
+            format!(
+                "stop signing for chain {chain} on all cosigners, and export its state for another signer"
+            ),
+            "The validator misses blocks until that signer starts. Approve?",
+        ),
+        ChainAction::Remove => (
+            format!("stop signing for chain {chain}, and remove it from all cosigners"),
+            MISSES_BLOCKS,
+        ),
+    }
+}
+
+pub(super) fn is_applied(proposal: &ChainProposal, holders: &HolderReports) -> bool {
+    holders.reports().any(|report| report.applied == Some(proposal.id))
+}
+
+/// Says how many approvals are missing.
+pub(super) fn waiting(proposal: &ChainProposal, holders: &HolderReports) -> String {
+    format!(
+        "approved ({} of {}). Run `cosigner approve` on another cosigner within {} minutes",
+        holders.approvers(proposal).len(),
+        holders.threshold,
+        APPROVAL_TIMEOUT.as_secs() / 60
+    )
+}
+
+/// Prints what has become of a proposal after an approval.
+pub(super) fn conclude(
+    home: &Home,
+    proposal: &ChainProposal,
+    holders: &HolderReports,
+) -> Result<(), Failure> {
+    if !is_applied(proposal, holders) {
+        return print(&format!("{}\n", waiting(proposal, holders)));
+    }
+    let chain = &proposal.chain;
+    match proposal.action {
+        ChainAction::Pause(_) => pause::conclude(chain, holders),
+        ChainAction::Resume(above) => unpause::conclude(chain, above, holders),
+        ChainAction::Export => export::conclude(chain, holders),
+        ChainAction::Remove => remove::remove_on_all(home, chain),
+    }
+}
+
+/// Refuses an action for which too few cosigners are online to approve it.
+pub(super) fn check_quorum(holders: &HolderReports) -> Result<(), Failure> {
+    if holders.reports().count() >= holders.threshold.into() {
+        return Ok(());
+    }
+    Err(Failure::failed(format!(
+        "{} not answer, and {} cosigners have to approve. Nothing was changed",
+        members_and_verb(&holders.unheard(), "does", "do"),
+        holders.threshold
+    )))
+}

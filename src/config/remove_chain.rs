@@ -1,0 +1,79 @@
+//! Takes a chain out of the text of `cosigner.toml`.
+
+use toml::{Table, Value};
+use zeroize::Zeroizing;
+
+use super::text::joined;
+use crate::types::ChainId;
+
+/// The arrays of tables that belong to a chain, each with the key that names the chain.
+const ARRAYS: [(&str, &str); 2] = [("chain", "id"), ("validator", "chain_id")];
+
+/// Turns the chain's `[[chain]]` and `[[validator]]` tables into comments, so that they can be put
+/// back. Returns `None` if that would not remove exactly those, as with inline tables.
+pub fn without_chain(text: &str, chain: &ChainId) -> Option<Zeroizing<String>> {
+    let mut parts = Vec::new();
+    for table in tables(text) {
+        let parsed: Option<Table> = joined(&table).parse().ok();
+        let is_removed =
+            parsed.is_some_and(|all| without(all.clone(), chain) != without_empty(all));
+        for line in table {
+            let is_setting = !line.trim().is_empty() && !line.trim_start().starts_with('#');
+            parts.extend([if is_removed && is_setting { "# " } else { "" }, line]);
+        }
+    }
+
+    let next = joined(&parts);
+    (without_empty(next.parse().ok()?) == without(text.parse().ok()?, chain)).then_some(next)
+}
+
+/// The lines of each table. A sub-table such as `[chain.key]` stays with its chain.
+fn tables(text: &str) -> Vec<Vec<&str>> {
+    let mut tables = vec![Vec::new()];
+    for line in text.split_inclusive('\n') {
+        let name = line.trim_start().strip_prefix('[').and_then(|rest| rest.split(']').next());
+        if name.is_some_and(|name| !name.trim_start().starts_with("chain.")) {
+            tables.push(Vec::new());
+        }
+        tables.last_mut().into_iter().for_each(|table| table.push(line));
+    }
+    tables
+}
+
+fn without(mut settings: Table, chain: &ChainId) -> Table {
+    for (array, key) in ARRAYS {
+        if let Some(Value::Array(tables)) = settings.get_mut(array) {
+            tables.retain(|table| table.get(key).and_then(Value::as_str) != Some(chain.as_str()));
+        }
+    }
+    without_empty(settings)
+}
+
+fn without_empty(mut settings: Table) -> Table {
+    settings.retain(|_, value| !value.as_array().is_some_and(Vec::is_empty));
+    settings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn without_a(text: &str) -> Option<String> {
+        without_chain(text, &ChainId::new("a").unwrap()).map(|text| text.to_string())
+    }
+
+    #[test]
+    fn only_the_tables_of_the_chain_become_comments() {
+        let text = "[[chain]]\nid = 'a' # first\n# note\n[chain.key]\npath = 'k'\n\n[[chain]]\nid = 'ab'\n\
+                    [[validator]]\nchain_id = 'a'\n[log]\nlevel = 'a'\n";
+        let expected = "# [[chain]]\n# id = 'a' # first\n# note\n# [chain.key]\n# path = 'k'\n\n[[chain]]\nid = 'ab'\n\
+                        # [[validator]]\n# chain_id = 'a'\n[log]\nlevel = 'a'\n";
+        assert_eq!(without_a(text).unwrap(), expected);
+        assert_eq!(without_a(expected).unwrap(), expected);
+    }
+
+    #[test]
+    fn a_text_from_which_more_would_be_removed_is_left_alone() {
+        assert_eq!(without_a("chain = [{ id = 'a' }, { id = 'b' }]\n"), None);
+    }
+}

@@ -1,0 +1,236 @@
+//! Pausing, resuming, exporting and removing a chain: who has to agree, and when another signer may
+//! start. Pure; `node::chain_actions` asks the other cosigners.
+//!
+//! A cosigner carries out a proposal once it has itself heard from a threshold of holders that their
+//! operators approve it. That many could sign without it, or stop the chain, in any case. Approvals
+//! are in memory only, and expire, so an old one cannot come back.
+
+#[cfg(test)]
+mod tests;
+
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
+
+use serde::{Deserialize, Serialize};
+
+use crate::types::{ChainId, Hrs, MemberId, name_members};
+use crate::watermark::KeyState;
+
+/// How long an approval waits for those of other operators.
+pub const APPROVAL_TIMEOUT: Duration = Duration::from_secs(600);
+/// How long an approval still counts after it was carried out here, for cosigners that are slower.
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum ChainAction {
+    /// Sign nothing above this height. Without one: above the height after the current one.
+    Pause(Option<i64>),
+    /// Remove the ceiling, and sign nothing at or below this height.
+    Resume(Option<i64>),
+    /// Hand the key over to another signer.
+    Export,
+    /// Take the chain out of `cosigner.toml`.
+    Remove,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ChainProposal {
+    /// Random, so that an approval never counts for a later proposal of the same action.
+    pub id: u64,
+    pub chain: ChainId,
+    pub action: ChainAction,
+}
+
+/// What the operator of this cosigner has approved, and what this process has carried out.
+#[derive(Default)]
+pub struct ChainApprovals {
+    /// At most one for each chain, with the time at which it expires.
+    approved: BTreeMap<ChainId, (ChainProposal, Instant)>,
+    applied: BTreeMap<ChainId, ChainProposal>,
+}
+
+impl ChainApprovals {
+    pub fn approve(&mut self, proposal: ChainProposal, now: Instant) {
+        self.approved.insert(proposal.chain.clone(), (proposal, now + APPROVAL_TIMEOUT));
+    }
+
+    pub fn approved(&self, chain: &ChainId, now: Instant) -> Option<&ChainProposal> {
+        self.approved.get(chain).filter(|(_, expiry)| now < *expiry).map(|(proposal, _)| proposal)
+    }
+
+    /// The last proposal that was carried out for a chain.
+    pub fn applied(&self, chain: &ChainId) -> Option<&ChainProposal> {
+        self.applied.get(chain)
+    }
+
+    /// The approvals that are waiting for other operators.
+    pub fn open(&self, now: Instant) -> Vec<ChainProposal> {
+        let approved = self.approved.keys().filter_map(|chain| self.approved(chain, now));
+        approved
+            .filter(|proposal| self.applied(&proposal.chain) != Some(proposal))
+            .cloned()
+            .collect()
+    }
+
+    /// Takes back the open approvals, and returns them.
+    pub fn withdraw(&mut self, now: Instant) -> Vec<ChainProposal> {
+        let open = self.open(now);
+        self.approved.retain(|_, (proposal, _)| !open.contains(proposal));
+        open
+    }
+
+    /// Returns whether a proposal is to be carried out now, given what the holders approve. It is so
+    /// only once.
+    pub fn take(
+        &mut self,
+        proposal: &ChainProposal,
+        holders: &HolderReports,
+        now: Instant,
+    ) -> bool {
+        if !holders.is_agreed(proposal) || self.applied(&proposal.chain) == Some(proposal) {
+            return false;
+        }
+        self.applied.insert(proposal.chain.clone(), proposal.clone());
+
+        // An approval of anything else was given for the state before.
+        if self.approved.remove(&proposal.chain).is_some_and(|(own, _)| own == *proposal) {
+            self.approved.insert(proposal.chain.clone(), (proposal.clone(), now + GRACE_PERIOD));
+        }
+        true
+    }
+}
+
+/// [`KeyState`] without its heights.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum HolderState {
+    Staged,
+    Active,
+    LeftOut,
+    HandedOver,
+    Suspended,
+}
+
+impl From<KeyState> for HolderState {
+    fn from(state: KeyState) -> Self {
+        match state {
+            KeyState::Staged => Self::Staged,
+            KeyState::Active | KeyState::ActiveUpTo(_) => Self::Active,
+            KeyState::LeftOut => Self::LeftOut,
+            KeyState::HandedOver => Self::HandedOver,
+            KeyState::Suspended(_) => Self::Suspended,
+        }
+    }
+}
+
+/// The key of a chain on one cosigner. Its disk is current, and has this state durably.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HolderReport {
+    pub state: HolderState,
+    pub ceiling: Option<i64>,
+    pub watermark: Option<Hrs>,
+    /// The hash of its shares; `None` while their holders are changing.
+    pub setup: Option<[u8; 32]>,
+    pub approved: Option<ChainProposal>,
+    /// The ID of the last proposal that it has carried out.
+    pub applied: Option<u64>,
+}
+
+/// The key of a chain on all its holders.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct HolderReports {
+    pub threshold: u16,
+    /// `None` for a holder that has not answered.
+    pub holders: Vec<(MemberId, Option<HolderReport>)>,
+}
+
+/// Why the state of a chain cannot be exported yet.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum ExportError {
+    #[error(
+        "no answer from {}. All cosigners must be online, serve the chain, have recovered their state, and run this release. If one is \
+         lost, replace it first, or stop all and use `cosigner state export`",
+        name_members(.0)
+    )]
+    Unheard(Vec<MemberId>),
+    #[error(
+        "the shares of the key are changing, or differ between the cosigners. See `cosigner status`"
+    )]
+    SharesChanging,
+    #[error("the key is staged on {}. Use the state of the signer that was used last", name_members(.0))]
+    Staged(Vec<MemberId>),
+    #[error("the key is suspended on {}: another signer has a later state. Use that one", name_members(.0))]
+    Suspended(Vec<MemberId>),
+    #[error("{} can still sign", name_members(.0))]
+    NotHandedOver(Vec<MemberId>),
+}
+
+impl HolderReports {
+    pub fn reports(&self) -> impl Iterator<Item = &HolderReport> + Clone {
+        self.holders.iter().filter_map(|(_, report)| report.as_ref())
+    }
+
+    /// The holders that have answered, and whose report matches.
+    pub fn members(&self, matches: impl Fn(&HolderReport) -> bool) -> Vec<MemberId> {
+        let matching =
+            self.holders.iter().filter(|(_, report)| report.as_ref().is_some_and(&matches));
+        matching.map(|(member, _)| *member).collect()
+    }
+
+    pub fn unheard(&self) -> Vec<MemberId> {
+        self.holders
+            .iter()
+            .filter(|(_, report)| report.is_none())
+            .map(|(member, _)| *member)
+            .collect()
+    }
+
+    pub fn approvers(&self, proposal: &ChainProposal) -> Vec<MemberId> {
+        self.members(|report| report.approved.as_ref() == Some(proposal))
+    }
+
+    pub fn is_agreed(&self, proposal: &ChainProposal) -> bool {
+        self.approvers(proposal).len() >= self.threshold.into()
+    }
+
+    /// The highest watermark. That of a staged key is no signature.
+    pub fn highest(&self) -> Option<Hrs> {
+        let signers = self.reports().filter(|report| report.state != HolderState::Staged);
+        signers.filter_map(|report| report.watermark).max()
+    }
+
+    /// Checks that these holders together know everything that the key has signed here.
+    pub fn check_complete(&self) -> Result<(), ExportError> {
+        refuse_if_any(self.unheard(), ExportError::Unheard)?;
+
+        let first = self.reports().next().and_then(|report| report.setup);
+        if first.is_none() || self.reports().any(|report| report.setup != first) {
+            return Err(ExportError::SharesChanging);
+        }
+        refuse_if_any(
+            self.members(|report| report.state == HolderState::Staged),
+            ExportError::Staged,
+        )?;
+        refuse_if_any(
+            self.members(|report| report.state == HolderState::Suspended),
+            ExportError::Suspended,
+        )
+    }
+
+    /// The state from which the next signer may continue. It exists only when no holder can sign
+    /// any more (I2).
+    pub fn final_state(&self) -> Result<Option<Hrs>, ExportError> {
+        self.check_complete()?;
+        let can_sign = self.members(|report| report.state != HolderState::HandedOver);
+        refuse_if_any(can_sign, ExportError::NotHandedOver)?;
+        Ok(self.highest())
+    }
+}
+
+fn refuse_if_any(
+    members: Vec<MemberId>,
+    error: fn(Vec<MemberId>) -> ExportError,
+) -> Result<(), ExportError> {
+    if members.is_empty() { Ok(()) } else { Err(error(members)) }
+}

@@ -1,0 +1,82 @@
+use super::*;
+use crate::types::{Height, Round, Step};
+
+fn proposal(id: u64, action: ChainAction) -> ChainProposal {
+    ChainProposal { id, chain: ChainId::new("c").unwrap(), action }
+}
+
+fn hrs(height: i64) -> Hrs {
+    Hrs { height: Height::new(height).unwrap(), round: Round::new(0).unwrap(), step: Step::Prevote }
+}
+
+fn report(state: HolderState, height: i64) -> HolderReport {
+    let (watermark, setup) = (Some(hrs(height)), Some([1; 32]));
+    HolderReport { state, ceiling: None, watermark, setup, approved: None, applied: None }
+}
+
+fn two_of_three(reports: [Option<HolderReport>; 3]) -> HolderReports {
+    let members = (1..).map(|id| MemberId::new(id).unwrap());
+    HolderReports { threshold: 2, holders: members.zip(reports).collect() }
+}
+
+fn approving(proposals: [Option<&ChainProposal>; 3]) -> HolderReports {
+    let active = report(HolderState::Active, 5);
+    two_of_three(proposals.map(|it| Some(HolderReport { approved: it.cloned(), ..active.clone() })))
+}
+
+#[test]
+fn a_proposal_is_carried_out_once_and_only_if_a_threshold_approve_exactly_it() {
+    let [resume, earlier] = [1, 2].map(|id| proposal(id, ChainAction::Resume(None)));
+    let (mut approvals, now) = (ChainApprovals::default(), Instant::now());
+    assert!(!approvals.take(&resume, &approving([Some(&resume), Some(&earlier), None]), now));
+
+    let agreed = approving([Some(&resume), None, Some(&resume)]);
+    assert!(approvals.take(&resume, &agreed, now));
+    assert!(!approvals.take(&resume, &agreed, now));
+}
+
+#[test]
+fn an_approval_ends_when_it_expires_is_withdrawn_or_another_proposal_is_carried_out() {
+    let (resume, pause) =
+        (proposal(1, ChainAction::Resume(None)), proposal(2, ChainAction::Pause(None)));
+    let (mut approvals, now, chain) = (ChainApprovals::default(), Instant::now(), &resume.chain);
+
+    approvals.approve(resume.clone(), now);
+    assert_eq!(approvals.approved(chain, now), Some(&resume));
+    assert_eq!(approvals.approved(chain, now + APPROVAL_TIMEOUT), None);
+    assert_eq!(approvals.withdraw(now), std::slice::from_ref(&resume));
+    assert_eq!(approvals.approved(chain, now), None);
+
+    approvals.approve(resume.clone(), now);
+    assert!(approvals.take(&pause, &approving([None, Some(&pause), Some(&pause)]), now));
+    assert_eq!(approvals.approved(chain, now), None);
+
+    approvals.approve(resume.clone(), now);
+    assert!(approvals.take(&resume, &approving([Some(&resume), Some(&resume), None]), now));
+    assert!(approvals.open(now).is_empty() && approvals.approved(chain, now).is_some());
+    assert_eq!(approvals.approved(chain, now + GRACE_PERIOD), None);
+}
+
+#[test]
+fn the_final_state_is_the_highest_and_needs_every_holder_handed_over_with_the_same_shares() {
+    let handed_over = |height| report(HolderState::HandedOver, height);
+    let with_third =
+        |third| two_of_three([Some(handed_over(7)), Some(handed_over(9)), third]).final_state();
+    let third = || vec![MemberId::new(3).unwrap()];
+
+    assert_eq!(with_third(Some(handed_over(8))), Ok(Some(hrs(9))));
+    assert_eq!(with_third(None), Err(ExportError::Unheard(third())));
+    for (state, error) in [
+        (HolderState::Active, ExportError::NotHandedOver(third())),
+        (HolderState::LeftOut, ExportError::NotHandedOver(third())),
+        (HolderState::Staged, ExportError::Staged(third())),
+        (HolderState::Suspended, ExportError::Suspended(third())),
+    ] {
+        assert_eq!(with_third(Some(report(state, 8))), Err(error));
+    }
+
+    let with_setup = |setup| Some(HolderReport { setup, ..handed_over(8) });
+    assert_eq!(with_third(with_setup(Some([2; 32]))), Err(ExportError::SharesChanging));
+    let all_changing = two_of_three([None; 3].map(with_setup));
+    assert_eq!(all_changing.final_state(), Err(ExportError::SharesChanging));
+}

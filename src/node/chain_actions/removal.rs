@@ -1,0 +1,77 @@
+//! Takes a chain out of `cosigner.toml`, and reloads. Its share and its watermark stay.
+
+use tokio::task::spawn_blocking;
+use tracing::info;
+
+use super::{APPLY_TIMEOUT, ActionCall, ChainActions};
+use crate::config::{ConfigError, Overrides, without_chain};
+use crate::custody::ChainAction;
+use crate::fs::replace;
+use crate::home::Home;
+use crate::node::control_socket::ControlReply;
+use crate::node::reload::Reload;
+use crate::types::{ChainId, MemberId};
+use crate::watermark::KeyState;
+
+impl ChainActions {
+    /// Returns for each holder why it has not removed the chain.
+    pub(super) async fn remove_on_all(
+        &self,
+        chain: &ChainId,
+    ) -> Result<Vec<(MemberId, Option<String>)>, String> {
+        let (holders, call) =
+            (self.snapshot(chain).await?.holders, ActionCall::RemoveChain(chain.clone()));
+        let answers = self.ask::<Result<(), String>>(&holders, &call, APPLY_TIMEOUT).await;
+        let mut errors: Vec<_> =
+            answers.into_iter().map(|(member, answer)| (member, answer.flatten().err())).collect();
+
+        // Last, because the reload ends this process.
+        errors.push((self.me, self.remove(chain).await.err()));
+        errors.sort();
+        Ok(errors)
+    }
+
+    /// A key that is handed over signs nothing, so its chain is removed without further approvals.
+    pub(super) async fn remove(&self, chain: &ChainId) -> Result<(), String> {
+        // Also keeps two removals from editing the file at the same time.
+        let _applying = self.applying.lock().await;
+        let record = self.snapshot(chain).await?.record;
+        let is_handed_over = record.is_some_and(|record| record.state() == KeyState::HandedOver);
+        let is_approved =
+            self.approvals().applied(chain).is_some_and(|it| it.action == ChainAction::Remove);
+        if !is_handed_over && !is_approved {
+            return Err("its key is not handed over, and the removal is not approved".to_owned());
+        }
+
+        let (home, removed) = (self.home.clone(), chain.clone());
+        let edit = spawn_blocking(move || remove_from_settings(&home, &removed));
+        edit.await.map_err(|error| error.to_string())??;
+        info!(%chain, "the chain is removed from cosigner.toml");
+
+        match self.reloader.request(Reload::Asked).await {
+            ControlReply::Unfit { why } => {
+                Err(format!("cosigner.toml is changed, but the reload was refused: {why}"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+fn remove_from_settings(home: &Home, chain: &ChainId) -> Result<(), String> {
+    let path = home.cosigner_toml();
+    let present = home.settings_text().map_err(|error| error.to_string())?;
+    let next =
+        without_chain(&present, chain).ok_or("its tables cannot be told apart in cosigner.toml")?;
+
+    match home.settings_in(&next, &Overrides::default()) {
+        Err(ConfigError::NoChain { .. }) => Err(
+            "a standalone signer cannot run without a chain. Run `cosigner chain export` if you \
+                                                 have not, then `systemctl disable --now cosigner`"
+                .to_owned(),
+        ),
+        Err(error) => Err(error.to_string()),
+        Ok(_) => {
+            replace(&path, next.as_bytes()).map_err(|error| format!("{}: {error}", path.display()))
+        }
+    }
+}

@@ -1,0 +1,61 @@
+//! Pausing, resuming and handing over the key of a running cosigner.
+
+use cosigner_core::participant::KeyCommand;
+
+use super::cluster::{Cluster, chain, id, precommit};
+use super::testimony::{foreign_vote, state_after};
+use crate::signing::Input;
+use crate::types::Height;
+use crate::watermark::KeyState;
+
+fn height(height: i64) -> Height {
+    Height::new(height).unwrap()
+}
+
+fn after(cluster: &mut Cluster, command: KeyCommand) -> KeyState {
+    state_after(cluster, Input::Command(chain(), command))
+}
+
+fn unpause(above: i64) -> KeyCommand {
+    KeyCommand::Unpause { above: Some(height(above)) }
+}
+
+fn signed_up_to_five() -> Cluster {
+    let mut cluster = Cluster::of_leaders(2, 3);
+    assert!(cluster.signs(id(1), precommit(5, 1, 6)));
+    cluster
+}
+
+#[test]
+fn a_pause_never_raises_a_ceiling() {
+    let mut cluster = signed_up_to_five();
+    for (asked, ceiling) in [(20, 20), (30, 20), (10, 10)] {
+        let state = after(&mut cluster, KeyCommand::Pause(height(asked)));
+        assert_eq!(state, KeyState::ActiveUpTo(height(ceiling)));
+    }
+}
+
+#[test]
+fn the_end_of_a_pause_raises_the_watermark_in_the_same_write_but_not_without_limit() {
+    let mut cluster = signed_up_to_five();
+    let paused = after(&mut cluster, KeyCommand::Pause(height(6)));
+    assert_eq!(after(&mut cluster, unpause(1 << 40)), paused);
+
+    assert_eq!(after(&mut cluster, unpause(30)), KeyState::Active);
+    assert_eq!(cluster.nodes[&id(1)].file.record().hrs().unwrap().height, height(30));
+}
+
+#[test]
+fn the_end_of_a_pause_does_not_activate_a_key_that_was_handed_over() {
+    let mut cluster = signed_up_to_five();
+    after(&mut cluster, KeyCommand::Pause(height(6)));
+    assert_eq!(after(&mut cluster, KeyCommand::HandOver), KeyState::HandedOver);
+    assert_eq!(after(&mut cluster, unpause(30)), KeyState::HandedOver);
+}
+
+#[test]
+fn a_running_cosigner_does_not_hand_over_a_suspended_key() {
+    let mut cluster = signed_up_to_five();
+    assert_eq!(state_after(&mut cluster, foreign_vote(9)), KeyState::Suspended(height(9)));
+    assert_eq!(after(&mut cluster, KeyCommand::HandOver), KeyState::Suspended(height(9)));
+}

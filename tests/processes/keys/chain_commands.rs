@@ -1,0 +1,257 @@
+//! `cosigner chain pause`, `resume`, `export` and `remove` on running cosigners.
+
+use std::fs;
+use std::thread;
+
+use cosigner::home::Home;
+use cosigner::node::{ChainRequest, ControlRequest, ask_node};
+use cosigner::types::ChainId;
+use serde_json::Value;
+
+use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::cli::{run, told};
+use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::findings::found;
+use crate::support::rig::Rig;
+use crate::support::second_chain::{SECOND, add_chains};
+use crate::support::votes::{signs, started, while_voting};
+use crate::support::wait::{self, TIMEOUT};
+
+/// A 2-of-3 cluster with two chains, and the node of each. Height 1 of both is signed.
+fn two_chains() -> (Cluster, Asker, Asker) {
+    let mut first = Asker::listen();
+    let mut cluster = Cluster::new(Shape::new(2, 3).validator_of_all(&first.address()));
+    first.verify_with(cluster.public_key());
+    let mut second = add_chains(&cluster, &[SECOND]).remove(0);
+
+    cluster.start_all();
+    signs(&mut first, 1);
+    signs(&mut second, 1);
+    cluster.wait_all_ready();
+    (cluster, first, second)
+}
+
+#[track_caller]
+fn refuses(node: &mut Asker, height: i64) {
+    let ending = node.ask(&Ask::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+    assert!(matches!(ending, Ending::Refused(_)), "height {height}: {ending:?}");
+}
+
+#[track_caller]
+fn fails(cluster: &Cluster, id: usize, args: &[&str], code: i32, says: &str) {
+    let (found, said) = run(cluster.home(id), args, "y\n");
+    assert!(found == code && said.contains(says), "{found}: {said}");
+}
+
+fn state_on_disk(cluster: &Cluster, id: usize) -> String {
+    told(cluster.home(id), &["state", "show"], "")
+}
+
+fn listed_chains(cluster: &Cluster, id: usize) -> Option<Vec<String>> {
+    let (_, json) = run(cluster.home(id), &["chain", "list", "--json"], "");
+    let rows: Vec<Value> = serde_json::from_str(&json).ok()?;
+    Some(rows.iter().map(|row| row["chain_id"].as_str().unwrap().to_owned()).collect())
+}
+
+fn wait_removed(cluster: &Cluster) {
+    for id in cluster.ids() {
+        let is_removed = || listed_chains(cluster, id).is_some_and(|chains| chains == [CHAIN]);
+        wait::until(TIMEOUT, || cluster.log(id), is_removed);
+    }
+}
+
+/// Exports on member 1, and approves on member 2. Returns the state file and what the command said.
+fn export(cluster: &Cluster, chain: &str, before_approval: impl FnOnce()) -> (Value, String) {
+    let (home, file) = (cluster.home(1), cluster.directory().join("state.json"));
+    let args = ["chain", "export", "--chain-id", chain, "--out", file.to_str().unwrap()];
+    let said = thread::scope(|scope| {
+        let exporting = scope.spawn(|| told(home, &args, ""));
+        assert!(found(cluster, 2, "action_pending").contains("`cosigner chain export`"));
+        before_approval();
+        assert!(!file.exists());
+        assert!(told(cluster.home(2), &["approve"], "y").contains("handed over on all"));
+        exporting.join().unwrap()
+    });
+    (serde_json::from_slice(&fs::read(file).unwrap()).unwrap(), said)
+}
+
+#[test]
+fn a_chain_moves_out_in_three_commands_and_the_other_one_loses_no_vote() {
+    let (mut cluster, mut first, mut second) = two_chains();
+    let height = while_voting(&mut first, || {
+        // One operator alone stops nothing, and the file has what was signed until the last approval.
+        let (state, said) = export(&cluster, SECOND, || signs(&mut second, 7));
+        assert!(said.contains("next signer may start now") && !said.contains("WARNING"), "{said}");
+        assert_eq!((&state["height"], &state["step"]), (&"7".into(), &3.into()), "{state}");
+        refuses(&mut second, 8);
+        for id in cluster.ids() {
+            assert!(state_on_disk(&cluster, id).contains("handed over"));
+        }
+
+        told(cluster.home(3), &["chain", "remove", "--chain-id", SECOND], "");
+        wait_removed(&cluster);
+    });
+
+    cluster.assert_running();
+    cluster.wait_all_ready();
+    signs(&mut first, height);
+    let settings = fs::read_to_string(cluster.home(2).join("cosigner.toml")).unwrap();
+    assert!(settings.contains(&format!("# id = \"{SECOND}\"")), "{settings}");
+}
+
+#[test]
+fn an_exported_chain_stays_stopped_after_reboots_until_begin_takes_it_back() {
+    let (mut cluster, mut node) = started(Shape::new(2, 3));
+    export(&cluster, CHAIN, || ());
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.ids().into_iter().for_each(|id| cluster.reboot(id));
+    cluster.ids().into_iter().for_each(|id| cluster.start(id));
+    refuses(&mut node, 2);
+
+    let export_again = || run(cluster.home(3), &["chain", "export"], "");
+    wait::until(TIMEOUT, || export_again().1, || export_again().0 == 0);
+    assert!(export_again().1.contains("If another signer has signed since"));
+    fails(&cluster, 1, &["resume", "--no-other-signer"], 2, "not suspended or paused");
+
+    for id in cluster.ids() {
+        told(cluster.home(id), &["begin", "--state-height", "9"], "");
+    }
+    cluster.wait_all_ready();
+    refuses(&mut node, 9);
+    signs(&mut node, 10);
+}
+
+#[test]
+fn nothing_is_exported_while_a_cosigner_is_offline_or_after_a_withdrawal() {
+    let (mut cluster, mut node) = started(Shape::new(2, 3));
+    let home = cluster.home(1).to_owned();
+    thread::scope(|scope| {
+        let exporting = scope.spawn(|| run(&home, &["chain", "export"], ""));
+        found(&cluster, 2, "action_pending");
+        // A script that approves changes of members does not approve this.
+        fails(&cluster, 2, &["approve", "--yes"], 2, "has proposed a change");
+        assert!(told(&home, &["approve", "--withdraw"], "").contains("withdrawn: stop signing"));
+
+        let (code, said) = exporting.join().unwrap();
+        assert!(code == 1 && said.contains("DO NOT START") && !said.contains("height"), "{said}");
+    });
+    fails(&cluster, 2, &["approve"], 2, "has proposed a change");
+
+    cluster.kill(3);
+    fails(&cluster, 1, &["chain", "export"], 1, "no answer from member 3");
+    fails(&cluster, 1, &["chain", "remove"], 1, "member 3 does not answer");
+    signs(&mut node, 2);
+}
+
+#[test]
+fn a_pause_needs_a_threshold_holds_on_all_and_ends_with_resume() {
+    let (mut cluster, mut first, mut second) = two_chains();
+    let pause = |height| ["chain", "pause", "--chain-id", SECOND, "--at-height", height];
+    signs(&mut second, 3);
+    fails(&cluster, 1, &pause("2"), 3, "already signed up to height 3");
+
+    assert!(told(cluster.home(1), &pause("5"), "").contains("approved (1 of 2)"));
+    assert!(cluster.ids().into_iter().all(|id| !state_on_disk(&cluster, id).contains("ceiling")));
+    // As a script does it.
+    assert!(told(cluster.home(3), &pause("5"), "").contains("paused on all cosigners"));
+    assert!(cluster.ids().into_iter().all(|id| state_on_disk(&cluster, id).contains("ceiling 5")));
+    signs(&mut second, 5);
+    refuses(&mut second, 6);
+    signs(&mut first, 2);
+    fails(&cluster, 1, &pause("9"), 3, "has a ceiling of 5");
+
+    let resume = ["chain", "resume", "--chain-id", SECOND];
+    fails(&cluster, 2, &resume, 2, "another signer may have signed above it");
+    told(cluster.home(2), &[&resume[..], &["--height", "8"]].concat(), "");
+    refuses(&mut second, 9);
+    assert!(told(cluster.home(1), &["approve"], "y").contains("heights above 8 are signed"));
+    refuses(&mut second, 8);
+    signs(&mut second, 9);
+
+    cluster.ids().into_iter().for_each(|id| cluster.restart(id));
+    signs(&mut second, 10);
+}
+
+#[test]
+fn a_pause_that_is_approved_too_late_or_misses_a_cosigner_says_so() {
+    let (mut cluster, mut node) = started(Shape::new(2, 3));
+    told(cluster.home(1), &["chain", "pause", "--at-height", "2"], "");
+    signs(&mut node, 4);
+    fails(&cluster, 2, &["approve"], 3, "signed up to height 4, above the ceiling of 2");
+
+    (1..=2).for_each(|id| drop(told(cluster.home(id), &["resume", "--no-other-signer"], "")));
+    signs(&mut node, 5);
+
+    cluster.kill(3);
+    told(cluster.home(1), &["chain", "pause"], "");
+    fails(&cluster, 2, &["approve"], 1, "has a ceiling of 6, but not on member 3");
+    refuses(&mut node, 7);
+}
+
+#[test]
+fn with_an_rpc_resume_waits_for_the_chain_only_if_it_has_reached_the_ceiling() {
+    let mut rig = Rig::new(Shape::file(1)).started();
+    told(rig.cluster.home(1), &["chain", "pause", "--at-height", "900"], "");
+    assert_eq!(
+        told(rig.cluster.home(1), &["resume"], "").lines().next(),
+        Some(format!("chain {CHAIN} is resumed").as_str())
+    );
+    rig.sign_and_commit(3);
+
+    // Another signer takes over above the ceiling, which is no foreign vote.
+    told(rig.cluster.home(1), &["chain", "pause", "--at-height", "3"], "");
+    rig.commit(rig.foreign(4, 9));
+    let (code, said) = rig.run_with_blocks(1, &["resume"]);
+    assert!(code == 0 && said.contains("is resumed: heights above"), "{said}");
+
+    let above = rig.watermark();
+    assert!(above > 9, "{above}");
+    rig.refuses(above);
+    rig.sign(above + 1);
+}
+
+#[test]
+fn a_suspended_or_staged_key_is_not_exported() {
+    let rig = Rig::new(Shape::file(1)).started();
+    rig.chain().commit(rig.foreign(3, 9));
+    rig.wait_state("suspended");
+    fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has a later state");
+    fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "is suspended");
+
+    let mut staged = Cluster::new(Shape::file(1).state_later());
+    staged.start(1);
+    found(&staged, 1, "ceiling_reached");
+    fails(&staged, 1, &["chain", "export"], 3, "the key is staged");
+}
+
+#[test]
+fn an_active_chain_is_removed_only_with_a_threshold_of_approvals() {
+    let (cluster, mut first, mut second) = two_chains();
+    while_voting(&mut first, || {
+        let said = told(cluster.home(1), &["chain", "remove", "--chain-id", SECOND], "");
+        assert!(said.contains("approved (1 of 2)"), "{said}");
+
+        // The request with which a malicious cosigner would skip the approvals.
+        let request = ControlRequest::Chain(ChainRequest::Remove(ChainId::new(SECOND).unwrap()));
+        let reply = format!("{:?}", ask_node(&Home::new(cluster.home(3)), &request).unwrap());
+        assert_eq!(reply.matches("the removal is not approved").count(), 3, "{reply}");
+        signs(&mut second, 2);
+
+        assert!(told(cluster.home(2), &["approve"], "y").contains("removed from all cosigners"));
+        wait_removed(&cluster);
+    });
+    assert!(
+        cluster.ids().into_iter().all(|id| state_on_disk(&cluster, id).contains("handed over"))
+    );
+}
+
+#[test]
+fn a_standalone_signer_exports_at_once_and_keeps_its_last_chain() {
+    let (mut cluster, mut node) = started(Shape::file(1));
+    assert!(told(cluster.home(1), &["chain", "export"], "").contains("\"height\": \"1\""));
+    refuses(&mut node, 2);
+    fails(&cluster, 1, &["chain", "remove"], 1, "cannot run without a chain");
+
+    cluster.restart(1);
+    refuses(&mut node, 3);
+}

@@ -6,6 +6,7 @@
 
 mod add_chain;
 mod address;
+mod backup;
 mod begin;
 mod bring_key;
 mod certificate;
@@ -102,6 +103,8 @@ enum Command {
     Begin(begin::Args),
     Resume(resume::Args),
     Reshare(reshare::Args),
+    Backup(backup::Args),
+    Restore(backup::restore::Args),
     Localnet(localnet::Args),
     Conformance(conformance::Args),
     #[command(subcommand)]
@@ -210,7 +213,8 @@ fn hide_memory() {
 fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
     let home = cli.home.filter(|home| !home.as_os_str().is_empty());
     // A command that creates a home never picks the package's by itself.
-    let is_creating = matches!(cli.command, Command::Init(_) | Command::Join(_));
+    let is_creating =
+        matches!(cli.command, Command::Init(_) | Command::Join(_) | Command::Restore(_));
     let home = || home_or_default(home, is_creating);
     match cli.command {
         Command::SplitKey(args) => split_key::run(&args),
@@ -223,6 +227,8 @@ fn run(cli: Cli, matches: &ArgMatches) -> Result<(), Failure> {
         Command::Approve(args) => change::approve::run(&home()?, &args),
         Command::Begin(args) => begin::run(&home()?, &args),
         Command::Resume(args) => resume::run(&home()?, &args),
+        Command::Backup(args) => backup::run(&home()?, &args),
+        Command::Restore(args) => backup::restore::run(&home()?, &args),
         Command::Start(args) => start::run(&home()?, &args),
         Command::Status(args) => status::run(&home()?, &args),
         Command::Doctor(args) => doctor::run(&home()?, &args),

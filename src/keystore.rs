@@ -6,6 +6,7 @@
 //!
 //! All of it can be encrypted, with a secret that is not on the same disk.
 
+mod backup_file;
 mod cipher;
 mod generations;
 mod record;
@@ -27,6 +28,9 @@ use crate::types::{
 use record::SealedMembers;
 use records::Records;
 
+pub use backup_file::{
+    BackupEntry, BackupFileError, EntryKind, MAX_BACKUP_BYTES, SealedBackup, seal_backup,
+};
 pub use cipher::SecretKind;
 pub use generations::HeldGeneration;
 pub use rewrite::remove_former;

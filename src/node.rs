@@ -10,6 +10,7 @@
 //! computations. Nothing here decides what is signed.
 
 mod background;
+mod backups;
 mod begin_keeper;
 mod certificate_keeper;
 mod chain_actions;
@@ -17,6 +18,7 @@ mod chain_check;
 mod chains;
 mod change_keeper;
 mod clock;
+mod command_channels;
 mod compute;
 mod control_socket;
 mod cutover_watch;
@@ -49,6 +51,7 @@ mod systemd;
 mod unserved_key;
 mod writers;
 
+pub use backups::{BackupRecord, ask_statuses, changes_since_backup, inventory_of};
 pub use begin_keeper::{BeginRequest, Beginning, Withdrawal};
 pub use chain_actions::{ChainReply, ChainRequest};
 pub use chain_check::{KeyReport, KeyReports, ResumeRequest};

@@ -5,6 +5,7 @@
 mod connections;
 mod durations;
 mod findings;
+mod inventory;
 mod line;
 mod live;
 mod log;
@@ -20,6 +21,7 @@ mod view;
 
 pub use durations::{Durations, SharedDurations};
 pub use findings::{Timeline, judge, refusal_status};
+pub use inventory::{Inventory, InventoryChanges, KeyVersion};
 pub use line::{write_line, write_raw_line};
 pub use log::{LogError, LogStyle, init_log};
 pub use log_queue::write_last;

@@ -19,6 +19,7 @@ use crate::doctor::{
 use crate::home::{
     Home, HomeError, LoadError, Loaded, LoadedKey, LoadedWatermark, check_beside, load,
 };
+use crate::node::changes_since_backup;
 use crate::ops::{Status, VERSION};
 use crate::rollback::{BootRecordPlaces, check_disk_of};
 use crate::rpc::{RpcUrl, RpcUrls};
@@ -149,7 +150,12 @@ impl Report {
 
     /// The home is free. It is let go before the network is asked, so that a start need not wait.
     fn before_start(&mut self, loaded: Loaded) {
-        let Loaded { settings, membership, mut chains, service, lock, .. } = loaded;
+        let Loaded { home, settings, membership, mut chains, service, lock, .. } = loaded;
+        // A running cosigner reports this itself.
+        self.findings.extend(changes_since_backup(&home).map(|changes| {
+            let remedy = "run `cosigner backup --out FILE`, and destroy the earlier backups";
+            Finding::warning(HOME, format!("the last backup is obsolete: {changes}"), remedy)
+        }));
         let text = "cosigner.toml, cluster.toml, modes, keys and state are fit to start";
         self.findings.push(Finding::ok(HOME, text));
         for (chain, opened) in &mut chains {

@@ -82,6 +82,6 @@ pub(super) fn next_steps(chain: &str) -> String {
          Next, on each cosigner:\n\
          1. Add a [[validator]] for chain {chain} to cosigner.toml, where its [[chain]] is now.\n\
          2. Let it read that: sudo systemctl reload cosigner\n\
-         3. Back up keys/, never state/.\n"
+         3. Run `cosigner backup` on each cosigner.\n"
     )
 }

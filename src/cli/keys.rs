@@ -107,7 +107,7 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), F
     keystore.rewrite(Some((&secret, kind)))?;
     super::print(
         "keys/ is encrypted. Without its secret, the share in it is lost: keep a copy of the secret in another place.\n\
-         Backups of keys/ from before can be read without this secret. Back up keys/ again, and destroy them.\n\
+         Backups of keys/ from before can be read without this secret. Run `cosigner backup` again, and destroy them.\n\
          If somebody may have copied one, split the key anew.\n",
     )
 }
@@ -125,6 +125,6 @@ fn decrypt(home: &Home, node: &NodeSettings) -> Result<(), Failure> {
     open_keys(home, node)?.rewrite(None)?;
     super::print(
         "keys/ is in clear. Remove `keys_secret` from cosigner.toml before the next start.\n\
-         Back up keys/ again: its backups from before need the secret.\n",
+         Run `cosigner backup` again: the backups from before need the secret.\n",
     )
 }

@@ -4,6 +4,7 @@
 mod flags;
 mod members;
 mod out;
+mod owner;
 mod report;
 mod write;
 
@@ -12,13 +13,14 @@ use std::fmt::Write as _;
 pub(super) use flags::{ChainArgs, NewKey};
 pub(super) use members::{Cosigner, check_absent, check_out, cosigners, home_of};
 pub(super) use out::{Out, write_file};
+pub(super) use owner::give_to_service;
 pub(super) use report::{
     are_here, begin_step, cluster_heading, is_trial, key_heading, listen_step, member_lines,
     peer_line, start_lines, stop_step, trial_steps,
 };
 pub(super) use write::{
     NewCluster, check_alone, write_alone, write_empty_state, write_joining, write_members,
-    write_one_member,
+    write_one_member, write_standalone_state,
 };
 
 /// Widest line of the steps; a word or a command that is longer stands in a line of its own.

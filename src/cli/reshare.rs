@@ -112,7 +112,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     let shown: String = made.iter().map(show).collect();
     super::print(&format!(
-        "{shown}Now back up keys/ of each member, and delete the former backups.\n"
+        "{shown}Now run `cosigner backup` on each cosigner, and delete the former backups.\n"
     ))
 }
 

@@ -4,7 +4,7 @@ mod combine;
 mod export;
 mod horcrux;
 mod import;
-mod passphrase;
+pub(super) mod passphrase;
 
 use std::io;
 use std::path::Path;

@@ -183,7 +183,7 @@ fn join(args: &Args) -> Result<String, Failure> {
     ]);
     Ok(format!(
         "{}threshold   {}\n{home_lines}{steps}\
-         The other chains of these homes are as before. Back up keys/ of each home anew.\n",
+         The other chains of these homes are as before. Run `cosigner backup` for each home.\n",
         key_heading(&key, true),
         tolerance(threshold)
     ))

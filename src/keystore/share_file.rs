@@ -206,7 +206,7 @@ fn parts(whole: &[u8]) -> Option<Parts<'_>> {
     (rest.0.len() > TAG_BYTES).then_some(Parts { head, salt, nonce, open, sealed: rest.0 })
 }
 
-fn cipher(passphrase: &str, salt: &[u8]) -> Result<ChaCha20Poly1305, ShareFileError> {
+pub(super) fn cipher(passphrase: &str, salt: &[u8]) -> Result<ChaCha20Poly1305, ShareFileError> {
     Ok(ChaCha20Poly1305::new(&Key::from(*stretched(passphrase, salt)?)))
 }
 

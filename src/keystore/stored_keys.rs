@@ -2,11 +2,14 @@
 
 use std::path::{Path, PathBuf};
 
+use zeroize::Zeroizing;
+
+use super::backup_file::{BackupEntry, EntryKind};
 use super::cipher::RecordCipher;
 use super::generations::UNSETTLED;
 use super::records::{Records, read_head};
 use super::{Keystore, KeystoreError};
-use crate::store::Store;
+use crate::store::{Batch, Entry, Store};
 use crate::types::ChainId;
 
 /// Opens `keys/` again in the process that has read it, without its secret.
@@ -32,6 +35,30 @@ impl StoredKeys {
 
     pub const fn is_encrypted(&self) -> bool {
         self.head.is_some()
+    }
+
+    /// All records as they are stored. Encrypted ones stay so, and no secret is needed.
+    pub fn backup_entries(&self) -> Result<Vec<BackupEntry>, KeystoreError> {
+        let entry = |(namespace, (key, value)): (String, Entry)| BackupEntry {
+            kind: EntryKind::KeyRecord,
+            name: [namespace.as_bytes(), &[0], &key].concat(),
+            value: Zeroizing::new(value),
+        };
+        Ok(self.store.everything()?.into_iter().map(entry).collect())
+    }
+
+    /// Creates `keys/` from the records among these entries.
+    pub fn restore(path: &Path, entries: &[BackupEntry]) -> Result<(), KeystoreError> {
+        let mut batch = Batch::new();
+        for entry in entries.iter().filter(|entry| entry.kind == EntryKind::KeyRecord) {
+            let mut parts = entry.name.splitn(2, |byte| *byte == 0);
+            let namespace = parts.next().and_then(|namespace| str::from_utf8(namespace).ok());
+            let (namespace, key) = namespace.zip(parts.next()).ok_or_else(|| {
+                KeystoreError::Unfit("the backup has a malformed record of keys/".to_owned())
+            })?;
+            batch = batch.put(namespace, key, &entry.value);
+        }
+        Ok(Store::create(path)?.commit_blocking(batch)?)
     }
 
     /// Whether this member does not know yet all that was signed before the holders of a key changed. Needs no secret.

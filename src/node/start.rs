@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use tracing::{error, info, warn};
 
 use super::background::{readmit_voters, serve_raft_commands, tell_leader};
+use super::backups::watch_backup;
 use super::begin_keeper::BeginKeeper;
 use super::certificate_keeper::CertificateKeeper;
 use super::chain_actions::ChainActions;
@@ -311,6 +312,7 @@ impl Node {
             disk_free: watch_disk(home),
             peer_id: self.peer_id.clone(),
             observed: observed.subscribe(),
+            backup: watch_backup(home),
             keepers: keepers.clone(),
         };
         tokio::spawn(Observer::new(source.clone(), observed).run());

@@ -10,6 +10,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{oneshot, watch};
 use tokio::time::timeout;
 
+use super::backups::BackupFacts;
 use super::chains::KeyFacts;
 use super::clock::wall;
 use super::control_socket::Keepers;
@@ -46,6 +47,7 @@ pub(super) struct StatusSource {
     pub(super) explainer: Explainer,
     /// What is left for this user on the disk of the home, in bytes.
     pub(super) disk_free: watch::Receiver<Option<u64>>,
+    pub(super) backup: watch::Receiver<BackupFacts>,
     pub(super) keepers: Keepers,
     /// What `noise://` validators know this signer by.
     pub(super) peer_id: Option<String>,
@@ -125,6 +127,7 @@ impl StatusSource {
         };
         let chains: Vec<ChainStatus> =
             self.chains.iter().map(|(chain, key)| self.chain(chain, key, engine)).collect();
+        let BackupFacts { inventory, obsolete } = self.backup.borrow().clone();
         let mut status = Status {
             version: VERSION.to_owned(),
             node_id: self.me.get(),
@@ -152,6 +155,8 @@ impl StatusSource {
             disk_free_bytes: *self.disk_free.borrow(),
             change: self.keepers.changes.as_ref().and_then(|it| it.status.borrow().clone()),
             pending: self.pending(),
+            inventory,
+            backup_obsolete: obsolete,
             removed: self.is_removed(),
             overview: Vec::new(),
             findings: Vec::new(),

@@ -3,6 +3,7 @@
 //!
 //! Each member [assesses](super::assess) its own facts, and tells the others the result. [`judge`] puts together what all of them say.
 
+mod backups;
 mod chain_check;
 mod chains;
 mod members;
@@ -56,12 +57,14 @@ fn all_findings(view: &View) -> Vec<Finding> {
             "run `systemctl disable --now cosigner`, and delete its home directory and its backups";
         return vec![Finding::warning("removed", text, remedy)];
     }
-    let mut findings = reasons::findings(view, own);
+    let mut findings = Vec::from_iter(backups::restored(view, own));
+    findings.extend(reasons::findings(view, own));
     findings.extend(members::findings(view, own));
     for chain in &own.chains {
         findings.extend(chain_check::findings(view, &chain.id));
         findings.extend(chains::findings(view, own, chain));
     }
+    findings.extend(view.statuses().filter_map(backups::obsolete));
     // Members that join or leave have no share for a while, and need nothing but the change itself.
     if view.statuses().any(|status| status.change.is_some()) {
         let lacks_share =

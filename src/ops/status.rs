@@ -7,6 +7,8 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use super::inventory::Inventory;
+
 /// What brings a key to a member that has none.
 pub const GET_KEY: &str = "make a new key with `cosigner keygen`, or split a validator's key with `cosigner split-key \
      --members cluster.toml` and run `cosigner share import` on each member";
@@ -50,6 +52,12 @@ pub struct Status {
     /// Other actions that an operator has started on this cosigner, and that are not finished.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub pending: Vec<PendingAction>,
+    /// The certificates and the keys in its home.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub inventory: Option<Inventory>,
+    /// What has changed since the last `cosigner backup`; absent if nothing has, or there was none.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_obsolete: Option<String>,
     /// The other cosigners have removed this one from the cluster.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub removed: bool,

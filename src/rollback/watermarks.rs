@@ -34,11 +34,21 @@ pub fn create_first_watermark(
     key: &KeyId,
     record: &Record,
 ) -> Result<(), FileError> {
+    create_first_watermarks(home, [(chain, key, record)])
+}
+
+/// The same for several chains.
+pub fn create_first_watermarks<'w>(
+    home: &Home,
+    watermarks: impl IntoIterator<Item = (&'w ChainId, &'w KeyId, &'w Record)>,
+) -> Result<(), FileError> {
     let dir = home.watermarks();
     if !list(&dir)?.is_empty() {
         return Err(FileError { path: dir, fault: Fault::Exists });
     }
-    WatermarkFile::create(&dir, chain, key, record)
+    watermarks
+        .into_iter()
+        .try_for_each(|(chain, key, record)| WatermarkFile::create(&dir, chain, key, record))
 }
 
 impl Watermarks {

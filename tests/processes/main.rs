@@ -97,6 +97,7 @@ mod real_nodes {
 mod rollback {
     pub mod accidents;
     pub mod another_signer;
+    pub mod backups;
     pub mod older_files;
     pub mod older_holders;
     pub mod recovery;

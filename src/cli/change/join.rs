@@ -1,15 +1,13 @@
 //! `join`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::lchown;
 use std::path::Path;
 use std::time::{Duration, Instant};
-use std::{fs, io};
 
 use super::invitation::{Invitation, text_or_file};
 use crate::cli::address::host_port;
 use crate::cli::member::{MemberLine, forget_new_identity, make_identity, new_identity, place_of};
-use crate::cli::provision::{check_absent, write_joining};
+use crate::cli::provision::{check_absent, give_to_service, write_joining};
 use crate::cli::state::now;
 use crate::cli::{Failure, note, print, shown};
 use crate::config::{HostPort, parse_cluster, render_cluster};
@@ -28,9 +26,6 @@ const EXPLAIN_AGAIN: Duration = Duration::from_secs(60);
 
 /// How often they are asked again for those that are missing, once more than half have answered.
 const LAST_CALLS: u32 = 3;
-
-/// The user of the package's unit.
-const SERVICE_USER: &str = "cosigner";
 
 /// Make this machine a member of the cluster that has invited it
 ///
@@ -98,7 +93,7 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
     give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
     print(&format!(
         "This is member {} now. Start it, and it gets its shares: systemctl enable --now cosigner\n\
-         When `cosigner status` names no change any more, back up keys/, cluster.toml and certificates.toml of all members.\n\
+         Once `cosigner status` shows no pending change, run `cosigner backup` on each cosigner.\n\
          keys/ is in clear here, whatever the others have: `cosigner keys encrypt --help` says how to change that.\n",
         told.me
     ))
@@ -227,29 +222,6 @@ fn common_validators(welcomes: &BTreeMap<MemberId, Welcome>, own: &HostPort) -> 
         ));
     }
     common
-}
-
-/// Root has made the home of the package's unit, which runs as another user.
-fn give_to_service(home: &Path) -> io::Result<()> {
-    if !rustix::process::geteuid().is_root() || home != Path::new(crate::cli::PACKAGED_HOME) {
-        return Ok(());
-    }
-    let ids = |line: &str| match line.split(':').collect::<Vec<_>>().as_slice() {
-        [SERVICE_USER, _, user, group, ..] => user.parse().ok().zip(group.parse().ok()),
-        _ => None,
-    };
-    fs::read_to_string("/etc/passwd")?
-        .lines()
-        .find_map(ids)
-        .map_or(Ok(()), |owner| give(home, owner))
-}
-
-/// What is inside first: the new owner cannot change it meanwhile.
-fn give(path: &Path, (user, group): (u32, u32)) -> io::Result<()> {
-    if path.symlink_metadata()?.is_dir() {
-        fs::read_dir(path)?.try_for_each(|entry| give(&entry?.path(), (user, group)))?;
-    }
-    lchown(path, Some(user), Some(group))
 }
 
 #[cfg(test)]

@@ -81,7 +81,7 @@ pub(super) fn cluster(
     );
     format!(
         "{}{steps}\
-         Back up keys/ of each home. Never bring state/ back from a backup.\n\
+         Run `cosigner backup` for each home. Never bring state/ back from a backup.\n\
          The key is whole, and within reach of every node: who takes over one of them has it, or the use\n\
          of it. With shares (cosigner split-key) it takes several.\n",
         cluster_heading(new, &more, written)

@@ -27,6 +27,6 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, Args { address }: &Args) -> Result<(), Failure> {
     ask(home, ChangeRequest::Address(address.to_string()))?;
     print(&format!(
-        "All members reach this one at {address}. Back up cluster.toml of each again.\n"
+        "All members reach this one at {address}. Run `cosigner backup` on each cosigner again.\n"
     ))
 }

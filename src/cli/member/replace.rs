@@ -65,7 +65,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 /// What is left when a member has got its share.
-pub(super) const SERVE: &str = "Add the validators to cosigner.toml here, where each [[chain]] is now, run `cosigner reload`, and back up keys/ of all members.";
+pub(super) const SERVE: &str = "Add the validators to cosigner.toml here, where each [[chain]] is now, run `cosigner reload`, and run `cosigner backup` on each cosigner.";
 
 /// The member list in a home that has nothing else of a node.
 pub(super) fn list_of_another(home: &Home) -> Result<Cluster, Failure> {

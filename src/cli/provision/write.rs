@@ -16,10 +16,11 @@ use crate::keystore::Keystore;
 use crate::privval::noise::{self, PeerId};
 use crate::protocol::Identity;
 use crate::raft::{FIRST_GENERATION, create_state};
-use crate::rollback::{StartCount, create_first_watermark};
+use crate::rollback::{StartCount, create_first_watermark, create_first_watermarks};
 use crate::store::{Batch, Store};
 use crate::types::{
-    CertificatePin, ChainId, Cluster, ClusterKey, Incarnation, MemberId, PublicKey, UnixMillis,
+    CertificatePin, ChainId, Cluster, ClusterKey, Incarnation, KeyId, MemberId, PublicKey,
+    UnixMillis,
 };
 use crate::watermark::Record;
 
@@ -189,6 +190,17 @@ pub(in crate::cli) fn write_alone(home: &Home, key: &NewKey<'_>) -> Result<PeerI
     names.push("cosigner.toml".to_owned());
     out.finish(&names)?;
     Ok(*noise_identity.peer_id())
+}
+
+/// Writes the state of a standalone signer that is restored from a backup.
+pub(in crate::cli) fn write_standalone_state(
+    home: &Home,
+    watermarks: &[(ChainId, KeyId, Record)],
+) -> Result<(), Failure> {
+    make_state(home)?;
+    let watermarks = watermarks.iter().map(|(chain, key, record)| (chain, key, record));
+    create_first_watermarks(home, watermarks).map_err(Failure::failed)?;
+    StartCount::first().and_then(|first| first.write(home)).map_err(Failure::failed)
 }
 
 fn make_state(home: &Home) -> Result<(), Failure> {

@@ -185,7 +185,7 @@ fn into_running(
         NewChainKey { chain, public_key, first: Some(&first), tables: Some(&content.settings) };
     crate::cli::print(&match running.bring(&new, shard)? {
         Some(made) => format!(
-            "{}Now delete the files everywhere, and back up keys/ of each member.\n",
+            "{}Now delete the files everywhere, and run `cosigner backup` on each cosigner.\n",
             show(&made)
         ),
         None => KEPT.to_owned(),

@@ -1,4 +1,4 @@
-//! The passphrase of a share's file: from a file, or from the terminal.
+//! The passphrase of a share's file or of a backup: from a file, or from the terminal.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -27,7 +27,7 @@ impl PassphraseArgs {
         let passphrase = match &self.passphrase_file {
             Some(path) => in_file(path)?,
             None => {
-                let first = ask("Passphrase for the share: ")?;
+                let first = ask("Passphrase for the file: ")?;
                 check_passphrase(&first).map_err(Failure::usage)?;
                 if ask("The same again: ")? != first {
                     return Err(Failure::usage("the two passphrases differ; nothing was written"));
@@ -43,7 +43,7 @@ impl PassphraseArgs {
     pub(in crate::cli) fn recall(&self) -> Result<Zeroizing<String>, Failure> {
         match &self.passphrase_file {
             Some(path) => in_file(path),
-            None => ask("Passphrase of the share: "),
+            None => ask("Passphrase of the file: "),
         }
     }
 }

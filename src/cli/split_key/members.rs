@@ -150,6 +150,6 @@ fn report(args: &Args, list: &Cluster, key: &NewKey<'_>) -> String {
              {key_file}"
         ),
     ]));
-    text.push_str("Back up keys/ of each home anew.\n");
+    text.push_str("Then run `cosigner backup` on each cosigner.\n");
     text
 }

@@ -79,7 +79,7 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
         listen_step(&new.key, signer, "the cosigners only"),
     ]);
     format!(
-        "{steps}Back up keys/ of each home, apart from the others. Never bring state/ back from a backup.\n\
+        "{steps}Run `cosigner backup` for each home, and store the files apart. Never bring state/ back from a backup.\n\
          Another chain for the same cosigners: cosigner split-key --members, see its --help.\n"
     )
 }

@@ -1,23 +1,20 @@
 //! What the members tell a machine that their operators have approved, so that it can make its home.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 use tokio::runtime::Builder;
-use tokio::sync::watch;
 use zeroize::ZeroizeOnDrop;
 
 use super::{ChangeKeeper, text};
 use crate::config::{Overrides, render_cluster};
 use crate::custody::Change;
 use crate::home::{Validators, read_noise_identity, render_certificates};
-use crate::ops::VERSION;
-use crate::peer::{RaftChannels, Setup};
-use crate::protocol::{Certificates, Hello, Identity, PROTOCOL};
-use crate::types::{Cluster, Incarnation, MemberId};
+use crate::node::command_channels::command_channels;
+use crate::protocol::{Certificates, Identity};
+use crate::types::{Cluster, MemberId};
 
 /// The question. A machine without a home has no incarnation to name.
 pub(in crate::node) const WELCOME: &[u8] = b"\"welcome\"";
@@ -72,23 +69,7 @@ pub fn ask_for_welcomes(
     me: MemberId,
     identity: &Identity,
 ) -> Result<BTreeMap<MemberId, Result<Welcome, String>>, String> {
-    let hello = Hello {
-        protocol: PROTOCOL,
-        software: VERSION.to_owned(),
-        serial: list.serial(),
-        present: list.members().keys().copied().collect(),
-        members: list.members_hash(),
-        incarnation: Incarnation { number: 1, id: [0; 16] },
-    };
-    let setup = Setup {
-        me,
-        identity: Identity::from_bytes(&identity.to_bytes()).map_err(text)?,
-        renewed: None,
-        certificates: watch::Sender::new(Certificates::first(list)),
-        cluster: watch::Sender::new(Arc::new(list.clone())),
-        hello,
-    };
-    let channels = RaftChannels::new(Arc::new(setup)).map_err(text)?;
+    let channels = command_channels(list, me, identity, Certificates::first(list))?;
     let ask = async |member| {
         let reply = channels.make_shares(member, WELCOME.to_vec(), ANSWER).await.map_err(text);
         let unknown = || format!("member {member} has not approved this machine");

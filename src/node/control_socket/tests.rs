@@ -52,6 +52,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         explainer: Explainer { me, memory, others: None },
         disk_free: watch::channel(None).1,
         peer_id: None,
+        backup: watch::channel(Default::default()).1,
         keepers: keepers.clone(),
         observed: watch::channel(Default::default()).1,
     };

@@ -11,6 +11,8 @@ fn status(chain: &str, validator: &str) -> Status {
         version: "1.2.3".to_owned(),
         pending: Vec::new(),
         removed: false,
+        inventory: None,
+        backup_obsolete: None,
         overview: Vec::new(),
         node_id: 1,
         role: "single".to_owned(),

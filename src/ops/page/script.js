@@ -412,7 +412,7 @@ function showLegend(here, votes) {
   const ends = new Set([shown[0], shown.at(-1)].filter(Boolean));
   show(here.ends, [...ends].map((button) => html("span", {}, button.dataset.height)));
   // The first height stands below the first vote, as long as there is room for both.
-  here.ends.style.paddingLeft = `${Math.min(shown[0]?.offsetLeft ?? 0, here.votes.clientWidth - 160)}px`;
+  here.ends.style.paddingLeft = `min(${shown[0]?.offsetLeft ?? 0}px, 100% - 13.25rem)`;
 }
 
 // One vote can be reached with the tab key, the others from there with the arrows.

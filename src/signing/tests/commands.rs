@@ -1,5 +1,7 @@
 //! Pausing, resuming and handing over the key of a running cosigner.
 
+use std::sync::Arc;
+
 use cosigner_core::participant::KeyCommand;
 
 use super::cluster::{Cluster, chain, id, precommit};
@@ -58,4 +60,17 @@ fn a_running_cosigner_does_not_hand_over_a_suspended_key() {
     let mut cluster = signed_up_to_five();
     assert_eq!(state_after(&mut cluster, foreign_vote(9)), KeyState::Suspended(height(9)));
     assert_eq!(after(&mut cluster, KeyCommand::HandOver), KeyState::Suspended(height(9)));
+}
+
+#[test]
+fn a_cosigner_names_its_shares_only_while_their_holders_are_not_changing() {
+    let mut cluster = signed_up_to_five();
+    let setup =
+        |cluster: &Cluster| cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].settled_setup;
+    let key = Arc::clone(&cluster.nodes[&id(1)].key);
+    assert_eq!(setup(&cluster), Some(key.setup));
+
+    let unsettled = Some([id(1), id(4)].into());
+    cluster.input(id(1), Input::Generations { key, others: Vec::new(), unsettled });
+    assert_eq!(setup(&cluster), None);
 }

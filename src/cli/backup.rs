@@ -1,0 +1,226 @@
+//! `backup`, and what `restore` shares with it.
+
+pub(super) mod restore;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::{Component, Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+use zeroize::Zeroizing;
+
+use super::share::passphrase::PassphraseArgs;
+use super::state::now;
+use super::{Failure, note, print};
+use crate::backend::{Pin, Source};
+use crate::config::{KeySource, Overrides, Settings};
+use crate::fs::{read_up_to, write_new};
+use crate::home::{Home, LoadError, consensus_keys};
+use crate::keystore::{BackupEntry, EntryKind, StoredKeys, seal_backup};
+use crate::node::{BackupRecord, inventory_of};
+use crate::types::{ChainId, PublicKey};
+
+/// No file of a home is this long.
+const MAX_FILE_BYTES: usize = 1 << 20;
+
+/// Write this cosigner's keys and settings to one encrypted file
+///
+/// Works while the cosigner is running. The file has the shares, the certificates, the settings, and key files that are inside the home.
+/// It never has the signing state, so restoring it cannot bring an old watermark back. Make one on every cosigner, and store them in
+/// different places: a threshold of them, with their passphrases, are the key.
+///
+/// `cosigner status` and `cosigner doctor` warn when a reshare, a change of members or a new chain has made the backup obsolete.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  cosigner backup --out /var/tmp/cosigner-1.backup
+
+Exit codes: 0 written; 1 a file cannot be read or written; 2 the passphrase or the settings are invalid; 3 the file exists.")]
+pub(super) struct Args {
+    /// The new file (mode 0600)
+    #[arg(long, value_name = "FILE")]
+    out: PathBuf,
+    #[command(flatten)]
+    passphrase: PassphraseArgs,
+}
+
+#[derive(Serialize, Deserialize)]
+struct Manifest {
+    record: BackupRecord,
+    /// The key of each chain of a standalone signer, for its new watermarks. `None` for a member of a cluster.
+    standalone_keys: Option<BTreeMap<ChainId, [u8; 32]>>,
+}
+
+pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
+    home.check_writer().map_err(Failure::refused)?;
+    let settings = home.settings(&Overrides::default())?;
+    if args.out.symlink_metadata().is_ok() {
+        return Err(Failure::refused(format!(
+            "--out {}: exists already; give another name",
+            args.out.display()
+        )));
+    }
+    let passphrase = args.passphrase.choose()?;
+
+    let (record, entries) = read_home(home, &settings)?;
+    let file = seal_backup(&entries, &passphrase).map_err(Failure::failed)?;
+    write_new(&args.out, &file).map_err(Failure::could_not("write", &args.out))?;
+    if let Err(error) = record.write(home) {
+        note(format_args!(
+            "warning: `cosigner status` cannot tell when this backup is obsolete: {}: {error}",
+            BackupRecord::FILE_NAME
+        ));
+    }
+
+    print(&format!(
+        "{}: written. Move it off this machine, and destroy earlier backups of this cosigner.\n",
+        args.out.display()
+    ))?;
+    left_out(home, &settings)
+        .iter()
+        .try_for_each(|what| print(&format!("Not in the backup: {what}\n")))
+}
+
+fn read_home(
+    home: &Home,
+    settings: &Settings,
+) -> Result<(BackupRecord, Vec<BackupEntry>), Failure> {
+    // While `keys/` is open here, no reshare changes it or `cluster.toml`. The cosigner waits half a second for it.
+    let keys = settings
+        .node
+        .as_ref()
+        .map(|_| StoredKeys::open(&home.keys()))
+        .transpose()
+        .map_err(LoadError::from)?;
+    let mut entries = keys
+        .as_ref()
+        .map_or(Ok(Vec::new()), StoredKeys::backup_entries)
+        .map_err(LoadError::from)?;
+    let record = BackupRecord { made_at: now().0 / 1000, inventory: inventory_of(home)? };
+    for path in files(home, settings) {
+        entries.extend(name_in_home(home, &path).map(|name| file_entry(&path, name)).transpose()?);
+    }
+    drop(keys);
+
+    let key_ids = |keys: BTreeMap<ChainId, PublicKey>| {
+        keys.into_iter().map(|(chain, key)| (chain, *key.id().as_bytes())).collect()
+    };
+    let standalone_keys =
+        settings.node.is_none().then(|| consensus_keys(home)).transpose()?.map(key_ids);
+    let manifest = serde_json::to_vec(&Manifest { record: record.clone(), standalone_keys })
+        .map_err(Failure::failed)?;
+    entries.push(BackupEntry {
+        kind: EntryKind::Manifest,
+        name: Vec::new(),
+        value: Zeroizing::new(manifest),
+    });
+    Ok((record, entries))
+}
+
+/// The files that a cosigner reads at its start, wherever they are, except those with a PIN or the secret of `keys/`.
+fn files(home: &Home, settings: &Settings) -> Vec<PathBuf> {
+    let optional = [
+        home.cluster_toml(),
+        home.certificates_toml(),
+        home.certificate_key(),
+        settings.noise_identity.clone(),
+    ];
+    let mut files = vec![home.cosigner_toml()];
+    files.extend(optional.into_iter().filter(|path| path.exists()));
+
+    for source in whole_keys(settings) {
+        if let Source::File(file) = source {
+            files.push(file.path.clone());
+        }
+    }
+    let tls = settings.service.iter().filter_map(|service| service.tls.as_ref());
+    files.extend(tls.flat_map(|tls| [tls.certificate.clone(), tls.key.clone()]));
+
+    files.sort();
+    files.dedup();
+    files
+}
+
+fn whole_keys(settings: &Settings) -> impl Iterator<Item = &Source> {
+    let of_chains = settings.chains.iter().filter_map(|chain| match &chain.key {
+        KeySource::Whole(source) => Some(source),
+        KeySource::Threshold => None,
+    });
+    of_chains
+        .chain(settings.service.iter().flat_map(|service| &service.keys).map(|key| &key.source))
+}
+
+fn name_in_home<'p>(home: &Home, path: &'p Path) -> Option<&'p Path> {
+    path.strip_prefix(home.root()).ok().filter(|name| is_restorable(name))
+}
+
+/// Whether a backup may have a file of this name: inside the home, and outside `state/` and `keys/`.
+fn is_restorable(name: &Path) -> bool {
+    let is_inside = name.components().all(|part| matches!(part, Component::Normal(_)));
+    is_inside
+        && name.file_name().is_some()
+        && !name.starts_with("state")
+        && !name.starts_with("keys")
+}
+
+fn file_entry(path: &Path, name: &Path) -> Result<BackupEntry, Failure> {
+    let content = File::open(path).and_then(|file| read_up_to(file, MAX_FILE_BYTES));
+    let value = content.map_err(Failure::could_not("read", path))?;
+    let value = value.ok_or_else(|| {
+        Failure::usage(format!("{}: longer than {MAX_FILE_BYTES} bytes", path.display()))
+    })?;
+    Ok(BackupEntry { kind: EntryKind::File, name: name.as_os_str().as_bytes().to_vec(), value })
+}
+
+/// What a restored cosigner needs besides its backup.
+fn left_out(home: &Home, settings: &Settings) -> Vec<String> {
+    let outside =
+        files(home, settings).into_iter().filter(|path| name_in_home(home, path).is_none());
+    let mut left_out: Vec<String> =
+        outside.map(|path| format!("{}, which is outside the home", path.display())).collect();
+
+    for source in whole_keys(settings) {
+        left_out.extend(match source {
+            Source::File(_) => None,
+            Source::Pkcs11(token) if matches!(token.pin, Pin::Inline(_)) => {
+                Some("the key in the PKCS#11 token".to_owned())
+            }
+            Source::Pkcs11(_) => Some("the key in the PKCS#11 token, and its PIN".to_owned()),
+            Source::AwsKms(_) => Some("the key in AWS KMS, and the credentials for it".to_owned()),
+        });
+    }
+    let secret = settings.node.as_ref().and_then(|node| node.keys_secret.as_ref());
+    left_out.extend(
+        secret.map(|secret| {
+            format!("the secret of keys/ ({secret}). The backup is useless without it")
+        }),
+    );
+
+    left_out.dedup();
+    left_out
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_file_of_a_backup_is_signing_state_or_outside_the_home() {
+        for name in ["cosigner.toml", "secrets/key.json", "statement"] {
+            assert!(is_restorable(Path::new(name)), "{name}");
+        }
+        for name in [
+            "",
+            "state",
+            "state/watermarks/a",
+            "./state/db",
+            "keys/db",
+            "../a",
+            "a/../../b",
+            "/etc/passwd",
+        ] {
+            assert!(!is_restorable(Path::new(name)), "{name}");
+        }
+    }
+}

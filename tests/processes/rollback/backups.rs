@@ -1,0 +1,206 @@
+//! `cosigner backup` and `cosigner restore`.
+
+use std::fs;
+use std::path::PathBuf;
+
+use crate::support::asker::{Ask, Asker, Ending, Kind};
+use crate::support::cli::{run, said, told};
+use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
+use crate::support::findings::found;
+use crate::support::second_chain::Second;
+use crate::support::secret;
+use crate::support::votes::{signs, started, while_voting};
+use crate::support::wait::{self, TIMEOUT};
+
+fn path(cluster: &Cluster, name: &str) -> String {
+    cluster.directory().join(name).display().to_string()
+}
+
+/// Writes the backup `name` of a member, and returns what the command said.
+fn backup(cluster: &Cluster, id: usize, name: &str) -> String {
+    secret::write(path(cluster, "backup-passphrase"), "correct horse battery");
+    let args = [
+        "backup",
+        "--out",
+        &path(cluster, name),
+        "--passphrase-file",
+        &path(cluster, "backup-passphrase"),
+    ];
+    told(cluster.home(id), &args, "")
+}
+
+fn restore(cluster: &Cluster, id: usize, name: &str, more: &[&str]) -> (i32, String) {
+    let args =
+        ["restore", &path(cluster, name), "--passphrase-file", &path(cluster, "backup-passphrase")];
+    run(cluster.home(id), &[&args[..], more].concat(), "restore\n")
+}
+
+fn lose_machine(cluster: &mut Cluster, id: usize) {
+    cluster.kill(id);
+    cluster.reboot(id);
+    fs::remove_dir_all(cluster.home(id)).unwrap();
+}
+
+#[track_caller]
+fn refuses(node: &mut Asker, height: i64) {
+    let ending = node.ask(&Ask::new(Kind::Precommit, height, [2; 32]), TIMEOUT);
+    assert!(matches!(ending, Ending::Refused(_)), "height {height}: {ending:?}");
+}
+
+fn wait_current(cluster: &Cluster, id: usize) {
+    let status = || cluster.try_status(id).unwrap_or_default();
+    wait::until(
+        TIMEOUT,
+        || status().to_string(),
+        || status()["inventory"].is_object() && status()["backup_obsolete"].is_null(),
+    );
+}
+
+#[test]
+fn a_member_is_backed_up_while_it_signs_and_recovers_its_state_after_a_restore() {
+    let (mut cluster, mut node) = started(Shape::new(2, 3));
+    let height = while_voting(&mut node, || drop(backup(&cluster, 2, "2.backup")));
+    signs(&mut node, height + 10);
+    lose_machine(&mut cluster, 2);
+
+    let (code, text) = restore(&cluster, 2, "2.backup", &[]);
+    assert!(code == 0 && text.contains("the backup is current"), "{text}");
+    assert_eq!(told(cluster.home(2), &["state", "show"], ""), "no watermarks\n");
+
+    // It signs nothing before both others have said what was signed.
+    cluster.terminate(3);
+    cluster.start(2);
+    cluster.wait_fenced_for(2, &[3]);
+    cluster.start(3);
+    cluster.wait_all_ready();
+    assert_eq!(cluster.status(2)["chains"][0]["watermark"]["height"], height + 10);
+
+    cluster.kill(1);
+    refuses(&mut node, height + 10);
+    signs(&mut node, height + 11);
+}
+
+#[test]
+fn a_reshare_or_a_new_chain_makes_a_backup_obsolete_and_restore_names_the_way_forward() {
+    let (mut cluster, mut node) = started(Shape::new(2, 3));
+    backup(&cluster, 2, "first.backup");
+    told(cluster.home(1), &["reshare"], "");
+    assert!(
+        found(&cluster, 1, "backup_obsolete")
+            .contains(&format!("member 2 is obsolete: chain {CHAIN} was reshared"))
+    );
+    cluster.terminate(2);
+    assert!(said(&cluster, 2, &["doctor"]).contains("the last backup is obsolete"));
+
+    cluster.start(2);
+    lose_machine(&mut cluster, 2);
+    let (code, text) = restore(&cluster, 2, "first.backup", &[]);
+    assert!(
+        code == 0
+            && text.contains("OBSOLETE")
+            && text.contains("run `cosigner reshare` on another"),
+        "{text}"
+    );
+    cluster.start(2);
+    found(&cluster, 2, "former_share");
+    told(cluster.home(1), &["reshare"], "");
+    cluster.wait_all_ready();
+    signs(&mut node, 2);
+    backup(&cluster, 2, "second.backup");
+    wait_current(&cluster, 2);
+
+    let second = Second::new(&cluster);
+    second.split(&cluster, &["--never-signed"]);
+    second.import_all(&cluster);
+    assert!(found(&cluster, 2, "backup_obsolete").contains("chain second-1 was added"));
+
+    lose_machine(&mut cluster, 2);
+    let text = restore(&cluster, 2, "second.backup", &[]).1;
+    assert!(
+        text.contains("chain second-1 was added") && text.contains("propose --replace"),
+        "{text}"
+    );
+    cluster.kill(3);
+    cluster.start(2);
+    assert!(found(&cluster, 2, "home_obsolete").contains("chain second-1 was added"));
+}
+
+#[test]
+fn a_wrong_passphrase_a_truncated_file_or_a_home_in_use_writes_nothing() {
+    let mut cluster = Cluster::new(Shape::new(2, 3));
+    backup(&cluster, 1, "1.backup");
+    let fails = |cluster: &Cluster, name, more: &[&str], code, says: &str| {
+        let (found, text) = restore(cluster, 1, name, more);
+        assert!(found == code && text.contains(says), "{found}: {text}");
+    };
+    fails(&cluster, "1.backup", &[], 3, "exists already");
+
+    cluster.start(1);
+    lose_machine(&mut cluster, 1);
+    let whole = fs::read(path(&cluster, "1.backup")).unwrap();
+    fs::write(path(&cluster, "cut.backup"), &whole[..whole.len() - 1]).unwrap();
+    fails(&cluster, "cut.backup", &[], 2, "truncated or damaged");
+    fails(&cluster, "backup-passphrase", &[], 2, "not a file of `cosigner backup`");
+    fails(&cluster, "1.backup", &["--state-height", "5"], 2, "give no height");
+    secret::write(path(&cluster, "backup-passphrase"), "another passphrase");
+    fails(&cluster, "1.backup", &[], 2, "wrong passphrase");
+    assert!(!cluster.home(1).exists());
+}
+
+#[test]
+fn encrypted_keys_stay_encrypted_in_a_backup_and_sign_after_a_restore() {
+    let (mut cluster, mut node) = started(Shape::new(2, 3));
+    cluster.terminate(2);
+    let keys_secret = path(&cluster, "keys.secret");
+    secret::write(&keys_secret, "0123456789abcdef0123456789abcdef");
+    edit(&cluster, 2, |text| {
+        text.replace("[node]\n", &format!("[node]\nkeys_secret = \"file:{keys_secret}\"\n"))
+    });
+    told(cluster.home(2), &["keys", "encrypt"], "");
+    assert!(backup(&cluster, 2, "2.backup").contains("Not in the backup: the secret of keys/"));
+
+    cluster.start(2);
+    lose_machine(&mut cluster, 2);
+    assert_eq!(restore(&cluster, 2, "2.backup", &[]).0, 0);
+    cluster.start(2);
+    cluster.wait_all_ready();
+    cluster.kill(1);
+    signs(&mut node, 2);
+}
+
+#[test]
+fn a_standalone_signer_is_restored_with_its_key_file_and_only_with_a_height() {
+    let (mut cluster, mut node) = started(Shape::file(1));
+    assert!(backup(&cluster, 1, "outside.backup").contains("which is outside the home"));
+
+    // Now with the key file in the home.
+    let mut outside = PathBuf::new();
+    edit(&cluster, 1, |text| {
+        let mut all: toml::Table = text.parse().unwrap();
+        let path =
+            std::mem::replace(&mut all["chain"][0]["key"]["path"], "secrets/key.json".into());
+        outside = path.as_str().unwrap().into();
+        all.to_string()
+    });
+    fs::create_dir(cluster.home(1).join("secrets")).unwrap();
+    fs::rename(outside, cluster.home(1).join("secrets/key.json")).unwrap();
+    assert!(!backup(&cluster, 1, "1.backup").contains("Not in the backup"));
+    signs(&mut node, 5);
+    lose_machine(&mut cluster, 1);
+
+    for more in [&[][..], &["--state-height", "another-1=9"]] {
+        let (code, text) = restore(&cluster, 1, "1.backup", more);
+        assert!(
+            code == 2 && text.contains("--state-height") && !cluster.home(1).exists(),
+            "{text}"
+        );
+    }
+    assert_eq!(restore(&cluster, 1, "1.backup", &["--state-height", "9"]).0, 0);
+    cluster.start(1);
+    refuses(&mut node, 9);
+    signs(&mut node, 10);
+
+    lose_machine(&mut cluster, 1);
+    assert_eq!(restore(&cluster, 1, "1.backup", &["--state-later"]).0, 0);
+    assert!(told(cluster.home(1), &["state", "show"], "").contains("staged"));
+}

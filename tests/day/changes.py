@@ -1,6 +1,7 @@
 """The day of `scripts/day --changes`: an operator follows the manual, while two chains make blocks."""
 
 import json
+import os
 import re
 import signal
 import time
@@ -10,7 +11,7 @@ from chains import Chain
 from hosts import Desk, Host, Terminal, install
 from manual import quote
 from observer import read
-from tools import HUB, NO_ANSWER, get, run, wait_until
+from tools import HUB, NO_ANSWER, Stuck, get, run, wait_until
 from verdict import Blocks, ranges
 
 LONGEST_MOVE = 60  # Seconds between the old signer's last vote and the first new one.
@@ -34,6 +35,8 @@ class Task:
     last_old: int = 0
     while_down: int = 0
     is_accident: bool = False
+    # The chain that is meant to lose votes.
+    stops: Chain | None = None
 
 class Operator:
     def __init__(self, work, cometbft):
@@ -88,7 +91,8 @@ class Operator:
     def unwell(self):
         for host in self.members:
             _, concerns, text = read(host, "/status")
-            if concerns or text.startswith("no answer"):
+            # The backups are made once, near the end.
+            if [it for it in concerns if not it.startswith("backup_obsolete")] or text.startswith("no answer"):
                 return f"{host.name}: {text}"
         return next(filter(None, (chain.lacks_us() for chain in self.chains)), None)
 
@@ -117,13 +121,15 @@ def log_since(host, size):
 def has_chain(chain):
     return lambda said: any(it["id"] == chain.id for it in said["chains"]) and not said.get("fence")
 
+def set_signer(chain, address):
+    return f"sed -i 's|^priv_validator_laddr = .*|priv_validator_laddr = \"{address}\"|' {chain.folder}/config/config.toml"
+
 def move(day, chain):
     first, second, _ = day.members
     theirs, unit, node = {".gaia": chain.folder}, {"gaiad": chain.unit}, chain.nodes["ours"]
     day.until_all(f"all wait for {chain.id} to begin", has_chain(chain))
     day.look()
-    day.type(day.desk, f"sed -i 's|^priv_validator_laddr = .*|priv_validator_laddr = \"{chain.validator}\"|' "
-                       f"{chain.folder}/config/config.toml")
+    day.type(day.desk, set_signer(chain, chain.validator))
     before = day.task.commands
     day.count(day.desk, quote("migrate", "systemctl disable", unit))
     node.terminate()
@@ -143,7 +149,7 @@ def move_in(day):
     chain, hosts = day.chains[0], [day.hosts[number] for number in (1, 2, 3)]
     day.type(day.desk, quote("setup", "scp -p"))
     day.type(day.desk, quote("setup", "split-key", {"cosmoshub-4": chain.id, "tcp://10.0.0.1:26659": chain.validator}))
-    day.type(day.desk, f"{quote('setup', 'umask')}\n{quote('setup', 'scp -rp')}")
+    day.type(day.desk, f"{quote('setup', 'umask')}\n{quote('setup', 'scp -rp')}", *[PASSPHRASE] * 6)
     day.chore(day.desk, quote("setup", "rm -r"))
     for host in hosts:
         day.type(host, quote("setup", "chown"))
@@ -254,12 +260,70 @@ def change_address(day):
 def renew_shares(day):
     day.type(day.members[0], quote("shares", "cosigner reshare"))
 
+def back_up(day):
+    if not status(day.members[0]).get("backup_obsolete"):
+        raise Stuck("the backup from the setup is not reported as obsolete")
+    for host in day.members:
+        day.type(host, quote("backups", "cosigner backup"), PASSPHRASE, PASSPHRASE)
+        day.chore(host, "mv /var/tmp/cosigner-1.backup /root/last.backup")
+    day.until_all("no backup is obsolete", lambda said: not said.get("backup_obsolete"))
+
+def restore(day):
+    host = day.members[1]
+    host.stop()
+    day.chore(host, "rm -r /var/lib/cosigner && find /run/cosigner -mindepth 1 -delete")
+    said = day.type(host, quote("backups", "cosigner restore", {"cosigner-2.backup": "last.backup"}),
+                    PASSPHRASE, (r"continue: $", "restore"))
+    if "the backup is current" not in said:
+        raise Stuck(f"the backup is not current:\n{said}")
+    day.enable(host)
+    day.until_all("all have recovered", lambda said: not said.get("fence"))
+
+def pause_and_resume(day):
+    chain, (first, second, _) = day.chains[1], day.members
+    day.task.stops, ceiling = chain, chain.top() + 5
+    day.type(first, quote("chains", "chain pause", {"osmosis-1": chain.id, "21000000": str(ceiling)}), YES)
+    day.type(second, quote("migrate/out", "cosigner approve"), YES)
+    wait_until("the chain is past the ceiling", lambda: chain.top() < ceiling + 2)
+    if [chain.block(height)[1] for height in (ceiling, ceiling + 1)] != [False, True]:
+        raise Stuck(f"the last vote of {chain.id} is not at height {ceiling}")
+    day.look(first)
+
+    day.type(first, quote("chains", "chain resume", {"osmosis-1": chain.id, "--no-other-signer": f"--rpc http://{chain.rpc}"}), YES)
+    day.type(second, quote("migrate/out", "cosigner approve"), YES)
+    wait_until("the chain has our votes again", chain.lacks_us)
+
+def move_out(day):
+    chain, (first, second, third) = day.chains[1], day.members
+    ours = {"cosmoshub-4": chain.id}
+    day.task.stops = chain
+    day.chore(day.desk, "cp -p osmosis_key.json priv_validator_key.json")
+    export = day.open(day.desk, quote("migrate/out", "chain export", {**ours, ".gaia": chain.folder, "10.0.0.11": first.address}))
+    export.expect(YES[0])
+    os.write(export.keyboard, b"y\n")
+    export.expect("Waiting")
+    day.type(second, quote("migrate/out", "cosigner approve"), YES)
+    export.finish()
+
+    day.chore(day.desk, set_signer(chain, ""))
+    day.type(day.desk, quote("migrate/out", "install", {".gaia": chain.folder}))
+    day.count(day.desk, quote("migrate/out", "systemctl restart", {"gaiad": chain.unit}))
+    chain.nodes["ours"].terminate()
+    chain.nodes["ours"].wait(30)
+    chain.start("ours")
+
+    day.type(third, quote("migrate/out", "chain remove", ours))
+    day.until_all(f"none has {chain.id}", lambda said: len(said["chains"]) == 1)
+    day.pass_blocks(2)
+
 # The name, the most commands, and what is done.
 TASKS = [("move in from a key file", None, move_in), ("add a second chain", 7, add_chain),
          ("move it in", None, lambda day: move(day, day.chains[1])), ("change a setting", None, change_setting),
          ("2-of-3 to 3-of-5", 8, grow), ("back to 2-of-3", 6, shrink), ("(a machine vanishes)", None, lose),
          ("replace it", 5, replace), ("renew a certificate", 3, renew_certificate),
-         ("a member's new address", 1, change_address), ("renew the shares", 1, renew_shares)]
+         ("a member's new address", 1, change_address), ("renew the shares", 1, renew_shares),
+         ("back up all", 3, back_up), ("restore a lost disk", 2, restore),
+         ("pause and resume", 4, pause_and_resume), ("move a chain out", 5, move_out)]
 # After these, the cluster rightly says that something is left to do.
 UNFINISHED = (add_chain, lose)
 
@@ -276,7 +340,7 @@ def carry_out(day, task, action):
     logs = "".join(log_since(host, logged.get(host, 0)) for host in {*logged, *day.members})
     task.slowest = max(map(float, re.findall(r" signed .* total_ms=([\d.]+)", logs)), default=0)
     task.restarts = sum(host.process is not process or process.poll() is not None
-                        for host, process in processes.items() if host.process)
+                        for host, process in processes.items() if host.process) - (action is restore)
 
 def pause(task, blocks):
     """Says how long the move took. True if that was too long."""
@@ -306,7 +370,7 @@ def report(day, tasks, missed):
             elif lost:
                 print(f"{task.name}: {chain.id} lacks our precommit at {ranges(lost)}")
                 explain(day, chain, lost)
-                if not task.is_accident:
+                if not task.is_accident and chain is not task.stops:
                     missed.append(f"{task.name}: votes of {chain.id} were lost")
         if task.goal and task.commands > task.goal:
             missed.append(f"{task.name}: more than {task.goal} commands")
@@ -319,7 +383,7 @@ def report(day, tasks, missed):
              "seconds", "slowest ms")
     for name, *cells in (heads, *rows):
         print(f"{name:24}", *(f"{cell:>{len(head) + 1}}" for cell, head in zip(cells, heads[1:])))
-    print("\nChores are commands that fetch or delete files. The goals leave them out, and backups are not made.")
+    print("\nChores fetch, delete or edit files. The goals leave them out.")
     print("`slowest ms` is the longest that a validator waited for a signature.")
     print("\n".join(f"MISSED {it}" for it in missed) or "All goals are met.")
     return 1 if missed else 0

@@ -27,7 +27,7 @@ exec "$@"
 # `sudo` as docs/setup.md says for machines without it. `ssh` and `scp` reach into the directory of the other machine.
 STAND_INS = """set -o pipefail
 sudo() { runuser -u "$2" -- "${@:3}"; }
-ssh() { "$DISKS/${1#root@}/enter" bash -c "${*:2}"; }
+ssh() { "$DISKS/${1#root@}/enter" bash -c "$(declare -f sudo); ${*:2}"; }
 scp() {
     local word words=()
     for word; do

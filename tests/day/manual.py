@@ -6,7 +6,8 @@ from pathlib import Path
 from tools import Stuck
 
 # Read at once: the pages may be edited during the day.
-PAGES = {page.stem: page.read_text() for page in (Path(__file__).parents[2] / "docs").glob("*.md")}
+DOCS = Path(__file__).parents[2] / "docs"
+PAGES = {str(page.relative_to(DOCS).with_suffix("")): page.read_text() for page in DOCS.rglob("*.md")}
 # A loop, or a line with those that continue it.
 COMMAND = re.compile(r"(?m)^for (?:.*\n)+?done$|^(?:.*[\\|]\n)*.+")
 

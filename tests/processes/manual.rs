@@ -82,10 +82,11 @@ fn prepared() -> (Machines, Asker) {
     let (mut page, mut machines) = (Page::open("docs/setup.md"), Machines::new());
     let validator = the_validator(&mut machines);
     node_that_signed(&machines);
+    machines.write("desk", "passphrase", "correct horse battery staple");
     for begins in ["scp -p", "umask 077"] {
-        machines.run("desk", &page.take(begins));
+        machines.run("desk", &with_passphrase(&page.take(begins)));
     }
-    let backup = fs::metadata(machines.path("desk", "root/backup-1.tar.gz")).unwrap();
+    let backup = fs::metadata(machines.path("desk", "root/cosigner-1.backup")).unwrap();
     assert_eq!(backup.permissions().mode() & 0o77, 0, "a backup holds a share");
     let start = page.take("chown");
     for machine in COSIGNERS {
@@ -93,6 +94,11 @@ fn prepared() -> (Machines, Asker) {
     }
     COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
     (machines, validator)
+}
+
+/// A block whose commands read the passphrase from a file, because the test has no terminal.
+fn with_passphrase(block: &str) -> String {
+    format!("export COSIGNER_PASSPHRASE_FILE=$MACHINES/desk/passphrase\n{block}")
 }
 
 /// The move from a node's own key file to these machines.
@@ -322,10 +328,16 @@ fn disks_that_are_trusted_lost_or_restored_sign_again() {
     machines.wait_ready("10.0.0.13");
     machines.reboot("10.0.0.12");
     fs::remove_dir_all(machines.path("10.0.0.12", "var/lib/cosigner")).unwrap();
-    machines.run("desk", "scp backup-2.tar.gz root@10.0.0.12:");
-    for begins in ["install -d", "chown"] {
-        machines.run("10.0.0.12", &page.take(begins));
-    }
+    machines.run("desk", "scp cosigner-2.backup root@10.0.0.12:");
+    let mut backups = Page::open("docs/backups.md");
+    machines.run("10.0.0.12", &with_passphrase(&backups.take("cosigner restore")));
+    machines.wait_ready("10.0.0.12");
+    machines.write("10.0.0.11", "var/tmp/empty", "");
+    machines.run("10.0.0.11", &with_passphrase(&backups.take("sudo -u cosigner cosigner backup")));
+
+    machines.reboot("10.0.0.12");
+    fs::remove_dir_all(machines.path("10.0.0.12", "var/lib/cosigner/state")).unwrap();
+    machines.run("10.0.0.12", &page.take("chown"));
     machines.wait_ready("10.0.0.12");
     machines.stop("10.0.0.11");
     assert_signs_after(&mut validator, LAST + 2);
@@ -410,13 +422,14 @@ fn chains_are_added_to_a_cluster_that_runs() {
     assert_signs_after(&mut osmosis, 500);
     assert_signs_after(&mut hub, LAST);
 
+    // `a_chain_is_listed_paused_resumed_and_removed` runs these.
+    drop([CHAIN_COMMAND; 4].map(|begins| page.take(begins)));
+
     // Another machine gets the backup from before that chain, and then its share.
     machines.stop("10.0.0.11");
     machines.run("10.0.0.11", &page::block("docs/restarts.md", "cosigner share export"));
-    for begins in ["install -d", "chown"] {
-        let restore = page::block("docs/restarts.md", begins);
-        machines.run("desk", &restore.replace("backup-2", "backup-1"));
-    }
+    let restore = page::block("docs/backups.md", "cosigner restore");
+    machines.run("desk", &with_passphrase(&restore.replace("cosigner-2", "cosigner-1")));
     machines.wait_ready("desk");
     machines.stop("desk");
     machines.run("desk", "scp root@10.0.0.11:osmosis-1.share .");
@@ -685,6 +698,56 @@ fn a_key_moves_to_other_cosigners_and_back_to_its_node() {
     assert!(said.contains(&(LAST + 2).to_string()), "{said}");
 }
 
+/// Runs a command that names no home, where the packaged home is the default.
+fn in_packaged_home(block: &str) -> String {
+    format!("export COSIGNER_HOME=$HOME/../var/lib/cosigner\n{block}")
+}
+
+#[test]
+fn a_chain_is_listed_paused_resumed_and_removed() {
+    let (mut machines, mut validator) = set_up();
+    let block = |command: &str| {
+        let block = page::block("docs/chains.md", &format!("{CHAIN_COMMAND} {command}"));
+        in_packaged_home(&block.replace("osmosis-1", CHAIN))
+    };
+    let approve = in_packaged_home(&page::block("docs/migrate/out.md", APPROVE));
+    assert_signs_after(&mut validator, LAST);
+    assert!(machines.run("10.0.0.11", &block("list")).contains("3, need 2"));
+
+    for (command, outcome) in
+        [("pause", "is paused"), ("resume", "is resumed"), ("remove", "is removed")]
+    {
+        machines.run("10.0.0.11", &block(command));
+        assert!(machines.run("10.0.0.12", &approve).contains(outcome));
+    }
+}
+
+#[test]
+fn a_chain_moves_out_to_the_key_file_of_its_node() {
+    let (mut machines, mut validator) = set_up();
+    let mut page = Page::open("docs/migrate/out.md");
+    assert_signs_after(&mut validator, LAST);
+    machines.write("10.0.0.1", "root/priv_validator_key.json", &key_file());
+
+    // In a terminal of its own.
+    let export =
+        page.take("ssh").replace("chain export", "chain export --home ../var/lib/cosigner");
+    machines.run("10.0.0.1", &format!("( {} ) >screen 2>&1 </dev/null &", export.trim_end()));
+    let screen = machines.path("10.0.0.1", "root/screen");
+    let screen = || fs::read_to_string(&screen).unwrap_or_default();
+    wait::until(TIMEOUT, screen, || screen().contains("Waiting"));
+
+    machines.run("10.0.0.12", &in_packaged_home(&page.take(APPROVE)));
+    wait::until(TIMEOUT, screen, || screen().contains("The next signer may start now"));
+    machines.run("10.0.0.1", &page.take("install"));
+    machines.run("10.0.0.13", &in_packaged_home(&page.take(CHAIN_COMMAND)));
+
+    let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");
+    let state: Value = serde_json::from_slice(&fs::read(state).unwrap()).unwrap();
+    assert_eq!(state["height"], (LAST + 1).to_string());
+}
+
+const CHAIN_COMMAND: &str = "sudo -u cosigner cosigner chain";
 const PROPOSE: &str = "sudo -u cosigner cosigner propose";
 const IMPORT: &str = "sudo -u cosigner cosigner share import";
 const APPROVE: &str = "sudo -u cosigner cosigner approve";

@@ -144,6 +144,26 @@ fn nothing_is_exported_while_a_cosigner_is_offline_or_after_a_withdrawal() {
 }
 
 #[test]
+fn nothing_is_exported_if_a_cosigner_cannot_write_its_handover() {
+    let (cluster, _node) = started(Shape::new(2, 3));
+    let home = cluster.home(1);
+    thread::scope(|scope| {
+        let exporting = scope.spawn(|| run(home, &["chain", "export"], ""));
+        found(&cluster, 2, "action_pending");
+        // A write fails if its file is no longer in its place.
+        let watermarks = cluster.home(3).join("state/watermarks");
+        fs::rename(&watermarks, watermarks.with_extension("moved")).unwrap();
+
+        fails(&cluster, 2, &["approve"], 1, "no answer from member 3");
+        let (code, said) = exporting.join().unwrap();
+        assert!(
+            code == 1 && said.contains("DO NOT START") && !said.contains("\"height\""),
+            "{said}"
+        );
+    });
+}
+
+#[test]
 fn a_pause_needs_a_threshold_holds_on_all_and_ends_with_resume() {
     let (mut cluster, mut first, mut second) = two_chains();
     let pause = |height| ["chain", "pause", "--chain-id", SECOND, "--at-height", height];

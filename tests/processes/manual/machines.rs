@@ -243,7 +243,7 @@ impl Machines {
     pub fn wait_for_begin(&self, machine: &str) {
         let said = || http::get(self.ops[machine], "/readyz").map(|answer| answer.body);
         let waits = |said: String| {
-            said.contains("ceiling_reached")
+            (said.contains("ceiling_reached") || said.contains("the key is staged"))
                 && !said.contains("state_fenced")
                 && !said.contains("below_threshold")
         };

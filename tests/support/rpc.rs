@@ -86,31 +86,37 @@ pub fn serve(chain: &Arc<Mutex<Chain>>, address: String) -> String {
     let (listener, chain) = (TcpListener::bind("127.0.0.1:0").unwrap(), Arc::clone(chain));
     let url = format!("http://{}", listener.local_addr().unwrap());
     thread::spawn(move || {
-        let mut unanswered: Vec<TcpStream> = Vec::new();
-        for mut stream in listener.incoming().flatten() {
-            let lines = BufReader::new(&stream).lines().map_while(Result::ok);
-            let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-            let mut chain = chain.lock().unwrap();
-            let path = head.first().and_then(|line| line.split(' ').nth(1));
-            let hangs = chain.hangs || (chain.is_busy && path == Some("/consensus_state"));
-            match path.filter(|_| !hangs) {
-                Some(path) => {
-                    let body = json!({ "result": answer(&mut chain, path, &address) });
-                    let broken = chain.fails_at.filter(|it| path.starts_with(it)).map(|_| 502);
-                    let status = chain.fails_with.or(broken).unwrap_or(200);
-                    let reply = format!("HTTP/1.0 {status} X\r\n\r\n{body}");
-                    let latency = chain.latency;
-                    thread::spawn(move || {
-                        thread::sleep(latency);
-                        // The cosigner may have been stopped.
-                        let _ = stream.write_all(reply.as_bytes());
-                    });
-                }
-                None => unanswered.push(stream),
-            }
+        // A client may open a connection long before it sends a request, so each has its own thread.
+        for stream in listener.incoming().flatten() {
+            let (chain, address) = (Arc::clone(&chain), address.clone());
+            thread::spawn(move || serve_connection(stream, &chain, &address));
         }
     });
     url
+}
+
+fn serve_connection(mut stream: TcpStream, chain: &Mutex<Chain>, address: &str) {
+    let lines = BufReader::new(&stream).lines().map_while(Result::ok);
+    let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
+    let path = head.first().and_then(|line| line.split(' ').nth(1));
+
+    let mut chain = chain.lock().unwrap();
+    let hangs = chain.hangs || (chain.is_busy && path == Some("/consensus_state"));
+    let Some(path) = path.filter(|_| !hangs) else {
+        drop(chain);
+        // Until the client gives up.
+        let _ = std::io::copy(&mut stream, &mut std::io::sink());
+        return;
+    };
+
+    let body = json!({ "result": answer(&mut chain, path, address) });
+    let broken = chain.fails_at.filter(|it| path.starts_with(it)).map(|_| 502);
+    let (status, latency) = (chain.fails_with.or(broken).unwrap_or(200), chain.latency);
+    drop(chain);
+
+    thread::sleep(latency);
+    // The cosigner may have been stopped.
+    let _ = stream.write_all(format!("HTTP/1.0 {status} X\r\n\r\n{body}").as_bytes());
 }
 
 /// Sets `rpc` in a cosigner's settings.

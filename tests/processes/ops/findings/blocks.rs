@@ -60,7 +60,9 @@ fn votes_that_were_signed_in_time_and_are_in_no_block_are_missed_everywhere() {
         assert!(explained.contains("7: absent\nnot in the block"), "{explained}");
     }
     assert_eq!(missed_by_metric(&day), 3);
-    let asked = std::mem::take(&mut chain.lock().unwrap().commits_asked);
+    let mut asked = std::mem::take(&mut chain.lock().unwrap().commits_asked);
+    // Several are requested at the same time.
+    asked.sort_unstable();
     assert_eq!(
         asked.iter().filter(|it| **it > 1).collect::<Vec<_>>(),
         [&2, &3, &4, &5, &6, &7, &8]

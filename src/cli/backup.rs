@@ -14,9 +14,9 @@ use super::share::passphrase::PassphraseArgs;
 use super::state::now;
 use super::{Failure, note, print};
 use crate::backend::{Pin, Source};
-use crate::config::{KeySource, Overrides, Settings};
+use crate::config::{KeySource, KeysSecret, NodeSettings, Overrides, Settings};
 use crate::fs::{read_up_to, write_new};
-use crate::home::{Home, LoadError, consensus_keys};
+use crate::home::{Home, LoadError, consensus_keys, read_keys_secret};
 use crate::keystore::{BackupEntry, EntryKind, StoredKeys, seal_backup};
 use crate::node::{BackupRecord, inventory_of};
 use crate::types::{ChainId, PublicKey};
@@ -64,6 +64,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let passphrase = args.passphrase.choose()?;
 
     let (record, entries) = read_home(home, &settings)?;
+    let left_out = [left_out(home, &settings), other_entries(home, &settings)].concat();
     let file = seal_backup(&entries, &passphrase).map_err(Failure::failed)?;
     write_new(&args.out, &file).map_err(Failure::could_not("write", &args.out))?;
     if let Err(error) = record.write(home) {
@@ -77,9 +78,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         "{}: written. Move it off this machine, and destroy earlier backups of this cosigner.\n",
         args.out.display()
     ))?;
-    left_out(home, &settings)
-        .iter()
-        .try_for_each(|what| print(&format!("Not in the backup: {what}\n")))
+    left_out.iter().try_for_each(|what| print(&format!("Not in the backup: {what}\n")))
 }
 
 fn read_home(
@@ -101,7 +100,9 @@ fn read_home(
     for path in files(home, settings) {
         entries.extend(name_in_home(home, &path).map(|name| file_entry(&path, name)).transpose()?);
     }
-    drop(keys);
+    if let Some((keys, node)) = keys.zip(settings.node.as_ref()) {
+        check_shares(home, settings, node, &keys)?;
+    }
 
     let key_ids = |keys: BTreeMap<ChainId, PublicKey>| {
         keys.into_iter().map(|(chain, key)| (chain, *key.id().as_bytes())).collect()
@@ -116,6 +117,52 @@ fn read_home(
         value: Zeroizing::new(manifest),
     });
     Ok((record, entries))
+}
+
+/// Refuses shares with which a restored cosigner would not start, because the operator destroys earlier backups next.
+fn check_shares(
+    home: &Home,
+    settings: &Settings,
+    node: &NodeSettings,
+    keys: &StoredKeys,
+) -> Result<(), LoadError> {
+    let secret = match &node.keys_secret {
+        None => None,
+        Some(source @ KeysSecret::File(_)) => Some(read_keys_secret(source, "")?),
+        Some(_) => {
+            note(format_args!(
+                "warning: the shares are encrypted, and were not checked. Keep the previous backup until you have made the next one"
+            ));
+            return Ok(());
+        }
+    };
+    let split = settings.chains.iter().filter(|chain| chain.key == KeySource::Threshold);
+    let keystore = keys.read(secret.as_ref().map(|secret| secret.as_slice()))?;
+    keystore.keys(&home.cluster()?, split.map(|chain| &chain.id))?;
+    Ok(())
+}
+
+/// The entries of the home that are not in its backup, such as the key file of a chain that was removed.
+fn other_entries(home: &Home, settings: &Settings) -> Vec<String> {
+    let known: Vec<PathBuf> = files(home, settings)
+        .into_iter()
+        .chain([home.state(), home.keys(), home.root().join(BackupRecord::FILE_NAME)])
+        .collect();
+    let (mut directories, mut others) = (vec![home.root().to_owned()], Vec::new());
+    while let Some(directory) = directories.pop() {
+        for path in directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
+            if !known.iter().any(|known| known.starts_with(&path)) {
+                others.push(format!(
+                    "{}, which is no key or certificate in the settings",
+                    path.display()
+                ));
+            } else if !known.contains(&path) {
+                directories.push(path);
+            }
+        }
+    }
+    others.sort();
+    others
 }
 
 /// The files that a cosigner reads at its start, wherever they are, except those with a PIN or the secret of `keys/`.

@@ -4,6 +4,7 @@ mod export;
 mod pause;
 pub(super) mod proposal;
 mod remove;
+mod search;
 pub(super) mod unpause;
 
 use super::chain_table::ChainTable;
@@ -20,7 +21,7 @@ use crate::home::Home;
 Examples:
   cosigner chain list
   cosigner chain pause --chain-id cosmoshub-4 --at-height 21000000
-  cosigner chain export --chain-id cosmoshub-4 > priv_validator_state.json")]
+  cosigner chain export --chain-id cosmoshub-4 --remove > state.json")]
 pub(super) enum ChainCommand {
     List(ListArgs),
     Pause(pause::Args),

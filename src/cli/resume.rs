@@ -2,7 +2,7 @@
 
 use super::address::chain_id;
 use super::begin::chosen_key;
-use super::chain::unpause::{self, Since};
+use super::chain::unpause::{self, SignedSince};
 use super::rpc::{Chain, UrlParser, check_near, check_unreached, run_requests, warn_if_stuck};
 use super::running::ask;
 use super::state::height;
@@ -18,8 +18,8 @@ use crate::types::{ChainId, Height, MemberId, PublicKey, name_members};
 /// cosigners' state was restored. Stop the other signer permanently, and then run this on one running cosigner. It waits until five new
 /// blocks in a row have no vote of the validator, and resumes the key on all cosigners above the open height.
 ///
-/// For a chain that is paused, it removes the ceiling in the same way, once a threshold of operators have approved. It does not wait if
-/// the chain has not reached the ceiling.
+/// For a chain that is paused, it removes the ceiling in the same way, once a threshold of operators have approved. If no other signer has
+/// had the key, give --no-other-signer, which does not wait.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -28,7 +28,7 @@ Examples:
   cosigner resume --chain-id cosmoshub-4 --no-other-signer
 
 Exit codes: 0 resumed or approved; 1 the cosigner or the RPC does not answer, or too few cosigners have resumed; 2 the key is neither
-suspended nor paused; 3 the chain contradicts --height, or you said no.")]
+suspended nor paused; 3 the chain contradicts --height or --no-other-signer, or you said no.")]
 pub(super) struct Args {
     /// The chain; may be left out if the home has only one
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
@@ -37,7 +37,7 @@ pub(super) struct Args {
     #[arg(long, value_name = "H", value_parser = height)]
     height: Option<Height>,
     /// For a paused chain: no other signer has signed with the key, so continue from the watermark. Needs no RPC, and works in a chain halt
-    #[arg(long, conflicts_with_all = ["height", "rpc"])]
+    #[arg(long, conflicts_with = "height")]
     no_other_signer: bool,
     /// The RPC of a node of the chain; may be repeated [default: `rpc` in cosigner.toml]
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
@@ -87,12 +87,12 @@ fn resume_paused(
 ) -> Result<(), Failure> {
     let rpc = Chain::find(home, chain, key, &args.rpc)?;
     let since = match (args.height, &rpc) {
-        _ if args.no_other_signer => Since::Nothing,
-        (Some(height), Some(rpc)) => Since::Height(run_requests(check_height(rpc, height))?),
-        (Some(height), None) => Since::Height(height.get()),
-        (None, rpc) => Since::Chain(rpc.as_ref()),
+        _ if args.no_other_signer => SignedSince::Nothing,
+        (Some(height), Some(rpc)) => SignedSince::UpTo(run_requests(check_height(rpc, height))?),
+        (Some(height), None) => SignedSince::UpTo(height.get()),
+        (None, _) => SignedSince::Unknown,
     };
-    if unpause::run(home, chain, &since)? {
+    if unpause::run(home, chain, since, rpc.as_ref())? {
         return Ok(());
     }
     Err(Failure::usage(format!(

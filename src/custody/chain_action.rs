@@ -26,7 +26,8 @@ const GRACE_PERIOD: Duration = Duration::from_secs(10);
 pub enum ChainAction {
     /// Sign nothing above this height. Without one: above the height after the current one.
     Pause(Option<i64>),
-    /// Remove the ceiling, and sign nothing at or below this height.
+    /// Remove the ceiling, and sign nothing at or below this height. Without one, the operators say
+    /// that no other signer has signed.
     Resume(Option<i64>),
     /// Hand the key over to another signer.
     Export,
@@ -48,6 +49,8 @@ pub struct ChainApprovals {
     /// At most one for each chain, with the time at which it expires.
     approved: BTreeMap<ChainId, (ChainProposal, Instant)>,
     applied: BTreeMap<ChainId, ChainProposal>,
+    /// The chains whose removal was agreed, and until when that counts.
+    removable: BTreeMap<ChainId, Instant>,
 }
 
 impl ChainApprovals {
@@ -92,12 +95,21 @@ impl ChainApprovals {
             return false;
         }
         self.applied.insert(proposal.chain.clone(), proposal.clone());
+        self.removable.remove(&proposal.chain);
+        if proposal.action == ChainAction::Remove {
+            self.removable.insert(proposal.chain.clone(), now + GRACE_PERIOD);
+        }
 
         // An approval of anything else was given for the state before.
         if self.approved.remove(&proposal.chain).is_some_and(|(own, _)| own == *proposal) {
             self.approved.insert(proposal.chain.clone(), (proposal.clone(), now + GRACE_PERIOD));
         }
         true
+    }
+
+    /// Whether the removal of a chain has just been agreed. That counts for one attempt.
+    pub fn take_removal(&mut self, chain: &ChainId, now: Instant) -> bool {
+        self.removable.remove(chain).is_some_and(|expiry| now < expiry)
     }
 }
 
@@ -132,6 +144,8 @@ pub struct HolderReport {
     pub watermark: Option<Hrs>,
     /// The hash of its shares; `None` while their holders are changing.
     pub setup: Option<[u8; 32]>,
+    /// Its operator has approved a `begin`, so the key can become active by itself.
+    pub may_begin: bool,
     pub approved: Option<ChainProposal>,
     /// The ID of the last proposal that it has carried out.
     pub applied: Option<u64>,
@@ -162,6 +176,11 @@ pub enum ExportError {
     Staged(Vec<MemberId>),
     #[error("the key is suspended on {}: another signer has a later state. Use that one", name_members(.0))]
     Suspended(Vec<MemberId>),
+    #[error(
+        "`cosigner begin` is approved on {}, so the key can still become active. Run `cosigner approve --withdraw` there",
+        name_members(.0)
+    )]
+    MayBegin(Vec<MemberId>),
     #[error("{} can still sign", name_members(.0))]
     NotHandedOver(Vec<MemberId>),
 }
@@ -208,6 +227,7 @@ impl HolderReports {
         if first.is_none() || self.reports().any(|report| report.setup != first) {
             return Err(ExportError::SharesChanging);
         }
+        refuse_if_any(self.members(|report| report.may_begin), ExportError::MayBegin)?;
         refuse_if_any(
             self.members(|report| report.state == HolderState::Staged),
             ExportError::Staged,

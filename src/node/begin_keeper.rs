@@ -208,6 +208,11 @@ impl BeginKeeper {
         }
     }
 
+    /// Whether an approval can still activate the key. If not, any activation has reached the engine.
+    pub(super) async fn may_begin(&self, chain: &ChainId) -> bool {
+        self.approved.lock().await.unused(chain).is_some()
+    }
+
     pub(super) fn pending(&self) -> Vec<PendingAction> {
         let action = |chain: &ChainId| PendingAction {
             chain_id: Some(chain.to_string()),

@@ -7,7 +7,7 @@
 mod removal;
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cosigner_core::participant::KeyCommand;
@@ -19,6 +19,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::{info, warn};
 
+use super::begin_keeper::BeginKeeper;
 use super::control_socket::ControlReply;
 use super::event::Event;
 use super::reload::Reloader;
@@ -81,6 +82,7 @@ pub(super) struct ChainActions {
     /// `None` for a standalone signer.
     others: Option<OtherMembers>,
     reloader: Reloader,
+    begins: Arc<BeginKeeper>,
     approvals: Mutex<ChainApprovals>,
     /// Held from collecting approvals until the engine has the command, so that an earlier proposal
     /// cannot overtake a later one.
@@ -94,6 +96,7 @@ impl ChainActions {
         events: &UnboundedSender<Event>,
         others: Option<OtherMembers>,
         reloader: &Reloader,
+        begins: &Arc<BeginKeeper>,
     ) -> Self {
         Self {
             me,
@@ -101,6 +104,7 @@ impl ChainActions {
             events: events.clone(),
             others,
             reloader: reloader.clone(),
+            begins: Arc::clone(begins),
             approvals: Mutex::default(),
             applying: tokio::sync::Mutex::default(),
         }
@@ -239,7 +243,9 @@ impl ChainActions {
 
     /// Reports only what is on the disk: another signer may start because of it (I2).
     async fn report(&self, chain: &ChainId) -> Option<HolderReport> {
+        // Both before the record, which then shows what they have led to.
         let applied = self.approvals().applied(chain).map(|proposal| proposal.id);
+        let may_begin = self.begins.may_begin(chain).await;
         let own = self.snapshot(chain).await.ok()?;
 
         let (done, written) = oneshot::channel();
@@ -255,6 +261,7 @@ impl ChainActions {
             ceiling: record.set_ceiling().map(Height::get),
             watermark: record.hrs(),
             setup: own.settled_setup.map(|setup| setup.0),
+            may_begin: may_begin && !record.state().is_active(),
             approved: self.approvals().approved(chain, Instant::now()).cloned(),
             applied,
         })

@@ -92,6 +92,14 @@ impl Reloader {
         self.failing_keys.send_replace(keys::failing_keys(own));
     }
 
+    /// Whether `cosigner.toml` has changes for which no reload was requested, other than the removal of this chain.
+    pub(super) async fn has_unrequested_edits(&self, removed: &ChainId) -> bool {
+        let is_requested = matches!(*self.state.borrow(), State::Due { .. });
+        let (in_use, removed) = (Arc::clone(&self.in_use), removed.clone());
+        !is_requested
+            && spawn_blocking(move || in_use.is_edited_beside(&removed)).await.unwrap_or(true)
+    }
+
     pub(super) fn pending(&self) -> Option<PendingAction> {
         let State::Due { what, is_waiting: true, .. } = self.state.borrow().clone() else {
             return None;

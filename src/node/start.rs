@@ -432,7 +432,7 @@ impl Place {
             let begins = BeginKeeper::start(me, home, chains, events, &parts.history, None);
             let checker = ChainChecker::start(me, watched, events, &parts.history, None);
             let reloader = Reloader::new(origin, None);
-            let actions = Arc::new(ChainActions::new(me, home, events, None, &reloader));
+            let actions = Arc::new(ChainActions::new(me, home, events, None, &reloader, &begins));
             return Ok(Keepers::alone(begins, checker, actions, reloader));
         };
         let setup = &member.network.setup;
@@ -468,7 +468,7 @@ impl Place {
         let members = Members { me, list: member.cluster.clone(), others: others.clone() };
         let reloader = Reloader::new(origin, Some(members));
         let actions =
-            Arc::new(ChainActions::new(me, home, events, Some(others.clone()), &reloader));
+            Arc::new(ChainActions::new(me, home, events, Some(others.clone()), &reloader, &begins));
         let maker = Arc::new(ShareMaker::new(me, others.clone(), vault));
         let members = MemberKeeper::new(Arc::clone(&maker), Arc::clone(setup));
         let parts = Parts {

@@ -294,11 +294,11 @@ def pause_and_resume(day):
     wait_until("the chain has our votes again", chain.lacks_us)
 
 def move_out(day):
-    chain, (first, second, third) = day.chains[1], day.members
+    chain, (first, second, _) = day.chains[1], day.members
     ours = {"cosmoshub-4": chain.id}
     day.task.stops = chain
     day.chore(day.desk, "cp -p osmosis_key.json priv_validator_key.json")
-    export = day.open(day.desk, quote("migrate/out", "chain export", {**ours, ".gaia": chain.folder, "10.0.0.11": first.address}))
+    export = day.open(day.desk, quote("migrate/out", "chain export", {**ours, "10.0.0.11": first.address}))
     export.expect(YES[0])
     os.write(export.keyboard, b"y\n")
     export.expect("Waiting")
@@ -306,13 +306,13 @@ def move_out(day):
     export.finish()
 
     day.chore(day.desk, set_signer(chain, ""))
-    day.type(day.desk, quote("migrate/out", "install", {".gaia": chain.folder}))
+    for file in ("install -m 0600 state", "install -m 0600 priv_validator_key"):
+        day.type(day.desk, quote("migrate/out", file, {".gaia": chain.folder}))
     day.count(day.desk, quote("migrate/out", "systemctl restart", {"gaiad": chain.unit}))
     chain.nodes["ours"].terminate()
     chain.nodes["ours"].wait(30)
     chain.start("ours")
 
-    day.type(third, quote("migrate/out", "chain remove", ours))
     day.until_all(f"none has {chain.id}", lambda said: len(said["chains"]) == 1)
     day.pass_blocks(2)
 

@@ -740,7 +740,7 @@ fn a_chain_moves_out_to_the_key_file_of_its_node() {
     machines.run("10.0.0.12", &in_packaged_home(&page.take(APPROVE)));
     wait::until(TIMEOUT, screen, || screen().contains("The next signer may start now"));
     machines.run("10.0.0.1", &page.take("install"));
-    machines.run("10.0.0.13", &in_packaged_home(&page.take(CHAIN_COMMAND)));
+    assert!(screen().contains("is removed from all cosigners"), "{}", screen());
 
     let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");
     let state: Value = serde_json::from_slice(&fs::read(state).unwrap()).unwrap();

@@ -15,7 +15,7 @@ pub fn wait_proven(cluster: &Cluster, id: usize) {
     let is_proven = || {
         let said = cluster.get(id, "/readyz").map(|answer| answer.body);
         said.is_some_and(|said| {
-            said.contains("ceiling_reached")
+            (said.contains("ceiling_reached") || said.contains("the key is staged"))
                 && !said.contains("state_fenced")
                 && !said.contains("below_threshold")
         })

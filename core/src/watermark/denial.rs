@@ -92,9 +92,8 @@ fn above_ceiling(asked: Height, ceiling: Height) -> String {
             .to_owned();
     }
     format!(
-        "height {asked} is above the ceiling {ceiling}, which was set with `cosigner state ceiling`; if this cluster is to sign \
-         on, stop all its cosigners, and for good every signer that was set up to take over; if one has signed, run `cosigner \
-         state raise` with a height that the chain has not reached; then run `cosigner state ceiling --clear` on all of them"
+        "height {asked} is above the ceiling {ceiling}, which was set with `cosigner state ceiling` or `cosigner chain pause`; if \
+         this cluster is to sign on, stop for good every signer that was set up to take over, and run `cosigner resume`"
     )
 }
 

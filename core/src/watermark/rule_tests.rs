@@ -233,7 +233,7 @@ fn above_the_ceiling_everything_is_denied_whatever_is_recorded() {
         }
     }
     let text = Denial::CeilingReached { asked: above, ceiling: below }.to_string();
-    for word in ["11", "ceiling 10", "cosigner state ceiling --clear"] {
+    for word in ["11", "ceiling 10", "cosigner resume"] {
         assert!(text.contains(word), "{text}");
     }
 }

@@ -31,7 +31,7 @@ const WORD: &str = "restore";
 
 /// Make a home from a file of `cosigner backup`
 ///
-/// The home must be empty. Make sure first that the previous machine can never start again.
+/// The home must have no settings, keys or state. Make sure first that the previous machine can never start again.
 ///
 /// A member of a cluster gets an empty signing state, and recovers it from the other cosigners at its start. Restore one cosigner at a
 /// time. This command asks the others whether the backup is obsolete, and says what to do if it is.
@@ -44,7 +44,7 @@ Examples:
   cosigner restore --home /var/lib/cosigner signer.backup --state-height 21000010
   cosigner restore --home /var/lib/cosigner signer.backup --state-height cosmoshub-4=21000010 --state-later
 
-Exit codes: 0 restored; 1 the disk failed; 2 the file or the passphrase is wrong, or a height is missing; 3 the home is not empty, or you
+Exit codes: 0 restored; 1 the disk failed; 2 the file or the passphrase is wrong, or a height is missing; 3 the home is in use, or you
 said no. With 2 and 3, nothing is written.")]
 pub(in crate::cli) struct Args {
     /// The file that `cosigner backup` has written
@@ -96,7 +96,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let settings = home.settings(&Overrides::default())?;
     left_out(home, &settings)
         .iter()
-        .for_each(|what| note(format_args!("Not in the backup: {what}")));
+        .for_each(|what| note(format_args!("The settings also need {what}")));
     let next = match &settings.node {
         Some(node) => next_step_of_member(home, node, &manifest.record.inventory),
         None => next_step_of_standalone(&watermarks),

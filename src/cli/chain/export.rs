@@ -3,9 +3,12 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::proposal::{LastSigned, is_applied, propose, reports, waiting};
+use super::proposal::{LastSigned, confirm_own, is_applied, propose, reports, waiting};
+use super::remove::remove_on_all;
+use super::search::vote_after;
 use crate::cli::address::chain_id;
 use crate::cli::begin::chosen_key;
+use crate::cli::rpc::Chain;
 use crate::cli::state::{verifies, words};
 use crate::cli::{Failure, note, print};
 use crate::custody::{ChainAction, ChainProposal, ExportError, HolderReports, HolderState};
@@ -25,11 +28,11 @@ const MAX_POLLS_AFTER_APPROVAL: u32 = 100;
 /// `priv_validator_state.json`. All cosigners must be online. The file is written only when none of them can sign any more, so the next
 /// signer may start as soon as this command succeeds. If it was interrupted, run it again.
 ///
-/// Afterwards, run `cosigner chain remove`. To take the chain back, use `cosigner begin`.
+/// Always write to a new file, never over the state file of a node. To take the chain back, use `cosigner begin`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  cosigner chain export --chain-id cosmoshub-4 > priv_validator_state.json
+  cosigner chain export --chain-id cosmoshub-4 --remove > state.json
 
 Exit codes: 0 the next signer may start; 1 a cosigner does not answer, or the approvals did not come; 3 these cosigners do not have the
 last state, the file exists, or you said no.")]
@@ -40,6 +43,9 @@ pub(in crate::cli) struct Args {
     /// Write to this new file (mode 0600), not to standard output
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+    /// Then remove the chain from all cosigners, as `cosigner chain remove` does
+    #[arg(long)]
+    remove: bool,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
@@ -53,34 +59,59 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let (before, _) = reports(home, &chain)?;
     before.check_complete().map_err(|error| failure(&chain, &error))?;
+    let was_signing = before
+        .reports()
+        .any(|report| report.state == HolderState::Active && report.ceiling.is_none());
     if before.final_state().is_err() {
-        let (proposal, after) = propose(home, &chain, ChainAction::Export, &before)?;
+        confirm_own(&chain, ChainAction::Export)?;
+        let (proposal, after) = propose(home, &chain, ChainAction::Export)?;
         wait_for_handover(home, &proposal, after)?;
     }
 
     let (holders, last_signed) = reports(home, &chain)?;
     let highest = holders.final_state().map_err(|error| failure(&chain, &error))?;
     let (hrs, text) = state_file(&chain, &key, highest, &last_signed);
+    if !was_signing {
+        check_still_last(&chain, hrs, Chain::find(home, &chain, &key, &[])?.as_ref())?;
+    }
     match &args.out {
         Some(path) => {
             write_new(path, text.as_bytes()).map_err(Failure::could_not("write", path))?
         }
         None => print(&text)?,
     }
-
     note(format_args!("chain {chain} is handed over on all cosigners, at {}.", words(hrs)));
-    if before
-        .reports()
-        .all(|report| report.state != HolderState::Active || report.ceiling.is_some())
-    {
+
+    if !args.remove {
         note(format_args!(
-            "WARNING: the chain was paused or handed over before this command. If another signer has signed since, use its state, \
-             not this file."
+            "The next signer may start now, with this state file. Run `cosigner chain remove --chain-id {chain}` first if it is a \
+             remote signer: until then these cosigners compete for the node's connection."
         ));
+        return Ok(());
+    }
+    // The state file is valid in any case.
+    match remove_on_all(home, &chain) {
+        Ok(removed) => note(format_args!("{}", removed.trim_end())),
+        Err(Failure { message, .. }) => note(format_args!("WARNING: {message}")),
+    }
+    note(format_args!("The next signer may start now, with this state file."));
+    Ok(())
+}
+
+/// Another signer may have had the key since it was paused or handed over. Its state is then the last one.
+fn check_still_last(
+    chain: &ChainId,
+    exported: Option<Hrs>,
+    rpc: Option<&Chain>,
+) -> Result<(), Failure> {
+    if let Some(vote) = vote_after(rpc, exported)? {
+        return Err(Failure::refused(format!(
+            "chain {chain} is handed over, and no state is exported: another signer has voted since, at {vote}. Use its state"
+        )));
     }
     note(format_args!(
-        "The next signer may start now, with this state file. Run `cosigner chain remove --chain-id {chain}` first if it is a remote \
-         signer: until then these cosigners compete for the node's connection."
+        "WARNING: the chain was paused or handed over before this command. If another signer has signed since, use its state, not \
+         this file."
     ));
     Ok(())
 }
@@ -135,7 +166,9 @@ fn state_file(
 fn failure(chain: &ChainId, error: &ExportError) -> Failure {
     let message = format!("chain {chain} is not exported, so DO NOT START another signer: {error}");
     match error {
-        ExportError::Staged(_) | ExportError::Suspended(_) => Failure::refused(message),
+        ExportError::Staged(_) | ExportError::Suspended(_) | ExportError::MayBegin(_) => {
+            Failure::refused(message)
+        }
         ExportError::NotHandedOver(_) => {
             Failure::failed(format!("{message}. Run `cosigner chain export` again"))
         }

@@ -1,6 +1,6 @@
 //! `chain pause`.
 
-use super::proposal::{self, check_quorum, propose, reports};
+use super::proposal::{self, check_quorum, confirm_own, propose, reports};
 use crate::cli::address::chain_id;
 use crate::cli::begin::chosen_key;
 use crate::cli::state::height;
@@ -44,7 +44,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     if let Some(height) = height {
         check_height(&chain, height, &before)?;
     }
-    let (proposal, after) = propose(home, &chain, ChainAction::Pause(height), &before)?;
+    confirm_own(&chain, ChainAction::Pause(height))?;
+    let (proposal, after) = propose(home, &chain, ChainAction::Pause(height))?;
     proposal::conclude(home, &proposal, &after)
 }
 

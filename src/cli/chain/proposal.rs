@@ -3,7 +3,9 @@
 use std::io::{self, IsTerminal as _};
 
 use super::{export, pause, remove, unpause};
+use crate::cli::begin::chosen_key;
 use crate::cli::change::approve::is_confirmed;
+use crate::cli::rpc::Chain;
 use crate::cli::running::ask;
 use crate::cli::{Failure, note, print};
 use crate::custody::{APPROVAL_TIMEOUT, Bytes, ChainAction, ChainProposal, HolderReports};
@@ -54,22 +56,26 @@ pub(super) fn open_proposals(holders: &HolderReports) -> impl Iterator<Item = &C
         .filter_map(|report| report.approved.as_ref().filter(|it| report.applied != Some(it.id)))
 }
 
-/// Approves an action as the operator's own command. If another operator has proposed the same, this
+/// Asks the operator about an own command. In a script, the command itself is the operator's word.
+pub(super) fn confirm_own(chain: &ChainId, action: ChainAction) -> Result<(), Failure> {
+    confirm(chain, action, !io::stdin().is_terminal())
+}
+
+/// Approves an action that the operator has confirmed. If another operator has proposed the same, this
 /// joins that proposal. Returns the reports afterwards.
 pub(super) fn propose(
     home: &Home,
     chain: &ChainId,
     action: ChainAction,
-    before: &HolderReports,
 ) -> Result<(ChainProposal, HolderReports), Failure> {
+    let (before, _) = reports(home, chain)?;
     // The lowest ID, so that operators who have proposed at the same moment meet at the next attempt.
-    let open = open_proposals(before).filter(|open| open.action == action && open.chain == *chain);
+    let open = open_proposals(&before).filter(|open| open.action == action && open.chain == *chain);
     let id =
         open.map(|open| open.id).min().map_or_else(getrandom::u64, Ok).map_err(Failure::failed)?;
-    let proposal = ChainProposal { id, chain: chain.clone(), action };
 
-    // In a script, the command itself is the operator's word.
-    let after = confirm_and_approve(home, &proposal, !io::stdin().is_terminal())?;
+    let proposal = ChainProposal { id, chain: chain.clone(), action };
+    let (after, _) = reports_after(home, ChainRequest::Approve(proposal.clone()))?;
     Ok((proposal, after))
 }
 
@@ -94,47 +100,56 @@ pub(in crate::cli) fn approve_proposed(
         "{} proposed:",
         members_and_verb(&before.approvers(proposal), "has", "have")
     ));
-    let after = confirm_and_approve(home, proposal, yes)?;
+    confirm(&proposal.chain, proposal.action, yes)?;
+    if let ChainAction::Resume(above) = proposal.action {
+        let (chain, key) = chosen_key(home, Some(&proposal.chain))?;
+        unpause::check_unused(home, &chain, above, Chain::find(home, &chain, &key, &[])?.as_ref())?;
+    }
+
+    let (after, _) = reports_after(home, ChainRequest::Approve(proposal.clone()))?;
     conclude(home, proposal, &after).map(|()| true)
 }
 
 /// Takes back the open approvals of this cosigner. Returns a line for each.
 pub(in crate::cli) fn withdraw(home: &Home) -> String {
-    let line = |proposal: &ChainProposal| format!("withdrawn: {}\n", description(proposal).0);
+    let line = |proposal: &ChainProposal| {
+        format!("withdrawn: {}\n", description(&proposal.chain, proposal.action).0)
+    };
     proposals(home, ChainRequest::Withdraw).iter().map(line).collect()
 }
 
-fn confirm_and_approve(
-    home: &Home,
-    proposal: &ChainProposal,
-    yes: bool,
-) -> Result<HolderReports, Failure> {
-    let (effect, question) = description(proposal);
+fn confirm(chain: &ChainId, action: ChainAction, yes: bool) -> Result<(), Failure> {
+    let (effect, question) = description(chain, action);
     note(format_args!("  {effect}"));
-    if !yes && !is_confirmed(question)? {
-        return Err(Failure::refused("nothing was approved"));
-    }
-    Ok(reports_after(home, ChainRequest::Approve(proposal.clone()))?.0)
+    ask_operator(question, yes)
 }
 
-/// What a proposal does, and the question to its operators.
-fn description(ChainProposal { chain, action, .. }: &ChainProposal) -> (String, &'static str) {
-    const OTHER_SIGNERS: &str =
-        "Is every other signer of this key stopped and disabled, even one that has not signed yet?";
+pub(super) fn ask_operator(question: &str, yes: bool) -> Result<(), Failure> {
+    if yes || is_confirmed(question)? {
+        Ok(())
+    } else {
+        Err(Failure::refused("nothing was approved"))
+    }
+}
+
+pub(super) const OTHER_SIGNERS_STOPPED: &str =
+    "Is every other signer of this key stopped and disabled, even one that has not signed yet?";
+
+/// What an action does, and the question to its operators.
+fn description(chain: &ChainId, action: ChainAction) -> (String, &'static str) {
     const MISSES_BLOCKS: &str = "The validator will miss blocks. Approve?";
     match action {
         ChainAction::Pause(Some(height)) => {
             (format!("pause chain {chain} after height {height}"), MISSES_BLOCKS)
         }
         ChainAction::Pause(None) => (format!("pause chain {chain} now"), MISSES_BLOCKS),
-        ChainAction::Resume(Some(height)) => {
-            (format!("resume chain {chain} above height {height}"), OTHER_SIGNERS)
-        }
+        ChainAction::Resume(Some(height)) => (
+            format!("resume chain {chain} above height {height}"),
+            "Is every other signer of this key stopped and disabled, and has none signed above that height?",
+        ),
         ChainAction::Resume(None) => (
-            format!(
-                "resume chain {chain} from its watermark. No other signer may have signed with the key"
-            ),
-            OTHER_SIGNERS,
+            format!("resume chain {chain} from its watermark"),
+            "Are you sure that no other signer has signed since the pause, and that none will start?",
         ),
         ChainAction::Export => (
             format!(
@@ -177,7 +192,7 @@ pub(super) fn conclude(
         ChainAction::Pause(_) => pause::conclude(chain, holders),
         ChainAction::Resume(above) => unpause::conclude(chain, above, holders),
         ChainAction::Export => export::conclude(chain, holders),
-        ChainAction::Remove => remove::remove_on_all(home, chain),
+        ChainAction::Remove => print(&remove::remove_on_all(home, chain)?),
     }
 }
 

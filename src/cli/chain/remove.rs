@@ -1,6 +1,6 @@
 //! `chain remove`.
 
-use super::proposal::{conclude, propose, reports, request, unexpected};
+use super::proposal::{conclude, confirm_own, propose, reports, request, unexpected};
 use crate::cli::address::chain_id;
 use crate::cli::begin::chosen_key;
 use crate::cli::reload::reload;
@@ -32,7 +32,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, _) = chosen_key(home, args.chain_id.as_ref())?;
     let (before, _) = reports(home, &chain)?;
     if before.reports().all(|report| report.state == HolderState::HandedOver) {
-        return remove_on_all(home, &chain);
+        return print(&remove_on_all(home, &chain)?);
     }
 
     let unheard = before.unheard();
@@ -42,14 +42,16 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             members_and_verb(&unheard, "does", "do")
         )));
     }
-    let (proposal, after) = propose(home, &chain, ChainAction::Remove, &before)?;
+    confirm_own(&chain, ChainAction::Remove)?;
+    let (proposal, after) = propose(home, &chain, ChainAction::Remove)?;
     conclude(home, &proposal, &after)
 }
 
 const BY_HAND: &str =
     "remove its [[chain]] and [[validator]] tables from cosigner.toml, and run `cosigner reload`";
 
-pub(super) fn remove_on_all(home: &Home, chain: &ChainId) -> Result<(), Failure> {
+/// Returns the line that reports the success.
+pub(super) fn remove_on_all(home: &Home, chain: &ChainId) -> Result<String, Failure> {
     let results = match request(home, ChainRequest::Remove(chain.clone()))? {
         ChainReply::Removed(results) => results,
         other => return Err(unexpected(&other)),
@@ -67,7 +69,5 @@ pub(super) fn remove_on_all(home: &Home, chain: &ChainId) -> Result<(), Failure>
 
     // The reload was requested already. This waits for it.
     reload(home, Reload::Asked)?;
-    print(&format!(
-        "chain {chain} is removed from all cosigners. They reload one after the other\n"
-    ))
+    Ok(format!("chain {chain} is removed from all cosigners. They reload one after the other\n"))
 }

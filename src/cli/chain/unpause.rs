@@ -1,51 +1,70 @@
 //! What `resume` does for a chain that has a ceiling.
 
-use std::time::SystemTime;
+use std::io::{self, IsTerminal as _};
 
-use super::proposal::{self, check_quorum, open_proposals, propose, reports};
+use super::proposal::{
+    self, OTHER_SIGNERS_STOPPED, ask_operator, check_quorum, confirm_own, open_proposals, propose,
+    reports,
+};
+use super::search::vote_after;
 use crate::cli::rpc::{Chain, run_requests};
+use crate::cli::state::now;
 use crate::cli::{Failure, note, print};
 use crate::custody::{ChainAction, HolderReport, HolderReports, HolderState};
 use crate::home::Home;
 use crate::rpc::most_current;
-use crate::types::{ChainId, name_members};
+use crate::types::{ChainId, Height, name_members};
+use crate::watermark::Record;
 
-/// How the operator wants to know what another signer may have signed above the ceiling.
-pub(in crate::cli) enum Since<'c> {
-    /// Nothing: no other signer has had the key.
+/// What another signer may have signed above the ceiling.
+#[derive(Clone, Copy)]
+pub(in crate::cli) enum SignedSince {
     Nothing,
-    /// Nothing above this height.
-    Height(i64),
-    /// The chain shows it, if there is an RPC.
-    Chain(Option<&'c Chain>),
+    UpTo(i64),
+    /// The chain has to show it.
+    Unknown,
 }
 
 fn is_paused(report: &HolderReport) -> bool {
     report.state == HolderState::Active && report.ceiling.is_some()
 }
 
+fn lowest_ceiling(holders: &HolderReports) -> Option<i64> {
+    holders.reports().filter(|report| is_paused(report)).filter_map(|report| report.ceiling).min()
+}
+
+/// Whether only some cosigners have a ceiling, and the others sign without them.
+fn is_signing(holders: &HolderReports) -> bool {
+    let active =
+        holders.members(|report| report.state == HolderState::Active && report.ceiling.is_none());
+    active.len() >= holders.threshold.into()
+}
+
 /// Returns `false` if the chain is paused on no cosigner.
 pub(in crate::cli) fn run(
     home: &Home,
     chain: &ChainId,
-    since: &Since<'_>,
+    since: SignedSince,
+    rpc: Option<&Chain>,
 ) -> Result<bool, Failure> {
     let (before, _) = reports(home, chain)?;
-    let paused = before.reports().filter(|report| is_paused(report));
-    let Some(ceiling) = paused.filter_map(|report| report.ceiling).min() else { return Ok(false) };
+    let Some(ceiling) = lowest_ceiling(&before) else { return Ok(false) };
     check_quorum(&before)?;
 
     // Each operator would find another height on the chain, so later ones join the first.
-    let mut open = open_proposals(&before).map(|proposal| proposal.action);
-    let proposed = open.find(|action| matches!(action, ChainAction::Resume(Some(_))));
-    let action = match (since, proposed) {
-        (Since::Nothing, _) => ChainAction::Resume(None),
-        (Since::Height(height), _) => ChainAction::Resume(Some(*height)),
-        (Since::Chain(_), Some(proposed)) => proposed,
-        (Since::Chain(Some(rpc)), None) => {
-            ChainAction::Resume(run_requests(unused_above(rpc, ceiling, &before))?)
+    let proposed = open_proposals(&before).find_map(|proposal| match proposal.action {
+        ChainAction::Resume(above) => above,
+        _ => None,
+    });
+    let confirmed = |above| confirm_own(chain, ChainAction::Resume(above)).map(|()| above);
+    let above = match (since, proposed, rpc) {
+        (SignedSince::Nothing, ..) => confirmed(None)?,
+        (SignedSince::UpTo(height), ..) | (SignedSince::Unknown, Some(height), _) => {
+            confirmed(Some(height))?
         }
-        (Since::Chain(None), None) => {
+        (SignedSince::Unknown, None, _) if is_signing(&before) => confirmed(None)?,
+        (SignedSince::Unknown, None, Some(rpc)) => Some(wait_until_unused(chain, rpc, ceiling)?),
+        (SignedSince::Unknown, None, None) => {
             return Err(Failure::usage(format!(
                 "chain {chain} has a ceiling of {ceiling}, and another signer may have signed above it. Give --rpc URL to check the \
                  chain, --height with a height that has no block yet, or --no-other-signer"
@@ -53,30 +72,56 @@ pub(in crate::cli) fn run(
         }
     };
 
-    let (proposal, after) = propose(home, chain, action, &reports(home, chain)?.0)?;
+    check_unused(home, chain, above, rpc)?;
+    let (proposal, after) = propose(home, chain, ChainAction::Resume(above))?;
     proposal::conclude(home, &proposal, &after).map(|()| true)
 }
 
-/// A height above which no other signer has signed. `None` if the chain has not reached the ceiling.
-async fn unused_above(
-    rpc: &Chain,
-    ceiling: i64,
-    holders: &HolderReports,
-) -> Result<Option<i64>, Failure> {
-    let statuses = rpc.reader.ask_nodes(|node| async { node.status }).await;
-    let status = statuses.and_then(|all| most_current(all, |status| status.latest, |_| true));
-    let status = status.map_err(|why| rpc.failure(why))?;
-
-    // A node that lags behind the chain is behind the cosigners' votes, too, or is stuck.
-    let signed = holders.highest().map_or(0, |hrs| hrs.height.get());
-    let is_below = status.latest.saturating_add(1).max(signed) < ceiling;
-    if is_below && status.stuck_for(SystemTime::now()).is_none() {
-        return Ok(None);
+/// Returns a height above which no other signer has signed.
+fn wait_until_unused(chain: &ChainId, rpc: &Chain, ceiling: i64) -> Result<i64, Failure> {
+    let latest = run_requests(async {
+        let statuses = rpc.reader.ask_nodes(|node| async { node.status }).await;
+        let status = statuses.and_then(|all| most_current(all, |status| status.latest, |_| true));
+        Ok(status.map_err(|why| rpc.failure(why))?.latest)
+    })?;
+    // The blocks still have the cosigners' own votes. A node that lags looks the same, so the operator has to say.
+    if latest.saturating_add(1) < ceiling {
+        return Err(Failure::usage(format!(
+            "the node is at height {latest}, below the ceiling of {ceiling}. If it is not lagging, cancel the pause with `cosigner \
+             resume --chain-id {chain} --no-other-signer`"
+        )));
     }
+
+    ask_operator(OTHER_SIGNERS_STOPPED, !io::stdin().is_terminal())?;
     note(format_args!(
         "if the chain has halted and no other signer has had the key, use --no-other-signer instead"
     ));
-    Ok(Some(rpc.wait_until_unused().await?.get()))
+    Ok(run_requests(rpc.wait_until_unused())?.get())
+}
+
+/// Refuses if the chain has a vote that the resumed key could contradict. Each operator's command does this
+/// last, because another signer may have run while the proposal was waiting.
+pub(super) fn check_unused(
+    home: &Home,
+    chain: &ChainId,
+    above: Option<i64>,
+    rpc: Option<&Chain>,
+) -> Result<(), Failure> {
+    let (holders, _) = reports(home, chain)?;
+    let Some(ceiling) = lowest_ceiling(&holders).filter(|_| !is_signing(&holders)) else {
+        return Ok(());
+    };
+
+    // Up to the ceiling, the votes are the cosigners' own.
+    let floor =
+        Height::new(above.map_or(ceiling, |above| above.max(ceiling))).map_err(Failure::usage)?;
+    match vote_after(rpc, Record::floor(floor, now()).hrs().max(holders.highest()))? {
+        None => Ok(()),
+        Some(vote) => Err(Failure::refused(format!(
+            "chain {chain} has a vote of this validator at {vote}, from another signer. Nothing was approved. Stop that signer \
+             permanently, run `cosigner approve --withdraw` where the resume is approved, and run `cosigner resume --chain-id {chain}`"
+        ))),
+    }
 }
 
 pub(super) fn conclude(

@@ -11,7 +11,15 @@ fn hrs(height: i64) -> Hrs {
 
 fn report(state: HolderState, height: i64) -> HolderReport {
     let (watermark, setup) = (Some(hrs(height)), Some([1; 32]));
-    HolderReport { state, ceiling: None, watermark, setup, approved: None, applied: None }
+    HolderReport {
+        state,
+        ceiling: None,
+        watermark,
+        setup,
+        may_begin: false,
+        approved: None,
+        applied: None,
+    }
 }
 
 fn two_of_three(reports: [Option<HolderReport>; 3]) -> HolderReports {
@@ -58,6 +66,17 @@ fn an_approval_ends_when_it_expires_is_withdrawn_or_another_proposal_is_carried_
 }
 
 #[test]
+fn an_agreed_removal_counts_for_one_attempt_and_not_for_long() {
+    let (mut approvals, now) = (ChainApprovals::default(), Instant::now());
+    for (id, later, expected) in [(1, Duration::ZERO, true), (2, GRACE_PERIOD, false)] {
+        let remove = proposal(id, ChainAction::Remove);
+        assert!(approvals.take(&remove, &approving([Some(&remove), Some(&remove), None]), now));
+        assert_eq!(approvals.take_removal(&remove.chain, now + later), expected);
+        assert!(!approvals.take_removal(&remove.chain, now));
+    }
+}
+
+#[test]
 fn the_final_state_is_the_highest_and_needs_every_holder_handed_over_with_the_same_shares() {
     let handed_over = |height| report(HolderState::HandedOver, height);
     let with_third =
@@ -74,6 +93,9 @@ fn the_final_state_is_the_highest_and_needs_every_holder_handed_over_with_the_sa
     ] {
         assert_eq!(with_third(Some(report(state, 8))), Err(error));
     }
+
+    let may_begin = HolderReport { may_begin: true, ..handed_over(8) };
+    assert_eq!(with_third(Some(may_begin)), Err(ExportError::MayBegin(third())));
 
     let with_setup = |setup| Some(HolderReport { setup, ..handed_over(8) });
     assert_eq!(with_third(with_setup(Some([2; 32]))), Err(ExportError::SharesChanging));

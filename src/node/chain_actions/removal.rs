@@ -1,11 +1,12 @@
 //! Takes a chain out of `cosigner.toml`, and reloads. Its share and its watermark stay.
 
+use std::time::Instant;
+
 use tokio::task::spawn_blocking;
 use tracing::info;
 
 use super::{APPLY_TIMEOUT, ActionCall, ChainActions};
 use crate::config::{ConfigError, Overrides, without_chain};
-use crate::custody::ChainAction;
 use crate::fs::replace;
 use crate::home::Home;
 use crate::node::control_socket::ControlReply;
@@ -37,10 +38,14 @@ impl ChainActions {
         let _applying = self.applying.lock().await;
         let record = self.snapshot(chain).await?.record;
         let is_handed_over = record.is_some_and(|record| record.state() == KeyState::HandedOver);
-        let is_approved =
-            self.approvals().applied(chain).is_some_and(|it| it.action == ChainAction::Remove);
+        let is_approved = self.approvals().take_removal(chain, Instant::now());
         if !is_handed_over && !is_approved {
             return Err("its key is not handed over, and the removal is not approved".to_owned());
+        }
+
+        // The reload would also apply what this cosigner's operator is still editing.
+        if self.reloader.has_unrequested_edits(chain).await {
+            return Err("its cosigner.toml has changes that are not reloaded yet".to_owned());
         }
 
         let (home, removed) = (self.home.clone(), chain.clone());

@@ -35,7 +35,7 @@ fn open(dir: &Path, home: &Home) -> ControlSocket {
         Reloader::new(&crate::node::Origin::read(home, Default::default()).unwrap(), None);
     let begins = BeginKeeper::start(me, home, [].iter(), &events, &History::default(), None);
     let checker = ChainChecker::start(me, std::iter::empty(), &events, &History::default(), None);
-    let actions = Arc::new(ChainActions::new(me, home, &events, None, &reloader));
+    let actions = Arc::new(ChainActions::new(me, home, &events, None, &reloader, &begins));
     let keepers = Keepers {
         certificates: Some(certificates),
         ..Keepers::alone(begins, checker, actions, reloader)

@@ -8,7 +8,7 @@ use std::path::PathBuf;
 
 use super::keys::check_keys;
 use super::origin::{Origin, SettingsText, check_program};
-use crate::config::{KeysSecret, Overrides, Settings};
+use crate::config::{KeysSecret, Overrides, Settings, without_chain};
 use crate::home::{Home, check_beside, read_keys_secret};
 use crate::node::listen;
 use crate::service::Identity;
@@ -67,6 +67,13 @@ impl InUse {
             return false;
         };
         next.chains.iter().any(|chain| present.chains.iter().all(|served| served.id != chain.id))
+    }
+
+    /// Whether `cosigner.toml` differs from the settings in use, apart from the tables of one chain.
+    pub(super) fn is_edited_beside(&self, chain: &ChainId) -> bool {
+        let on_disk = self.home.settings_text().ok().and_then(|text| without_chain(&text, chain));
+        let both = on_disk.zip(without_chain(&self.text, chain));
+        both.is_some_and(|(on_disk, in_use)| !changed_tables(&in_use, &on_disk).is_empty())
     }
 
     /// Reads the home. `list` is the member list in use. The error is what `config check` says, or names what cannot change.

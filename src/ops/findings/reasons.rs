@@ -59,8 +59,8 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
         }
         (None, Some(ChainStatus { id, .. })) if reason == Some(NotReady::CeilingReached) => {
             format!(
-                "it was handed over, so take it out of cosigner.toml. To take it back, stop the other signer for good and all \
-                 cosigners, and run `cosigner state raise --chain-id {id} --height H` on each, with a height that the chain has not \
+                "it was handed over, so run `cosigner chain remove --chain-id {id}`. To take it back instead, stop the other signer for \
+                 good, and run `cosigner begin --chain-id {id} --state-height H` on each cosigner, with a height that the chain has not \
                  reached"
             )
         }

@@ -136,7 +136,7 @@ fn what_all_say_is_a_problem_and_what_one_says_a_warning_with_its_name() {
         |all: &mut Vec<Status>| all.iter_mut().for_each(|it| it.chains[1].ceiling = Some(1));
     one(
         handed_over,
-        &["Problem ceiling_reached: chain d: ", "`cosigner state raise --chain-id d --height H`"],
+        &["Problem ceiling_reached: chain d: ", "`cosigner begin --chain-id d --state-height H`"],
     );
     let misfit = |all: &mut Vec<Status>| {
         all.iter_mut()

@@ -45,7 +45,7 @@ fn encrypted() -> Ceremony {
     secret::write(&secret, SECRET);
     set_source(&ceremony.home(1), &format!("file:{}", secret.display()));
     let said = keys(&ceremony.home(1), &["encrypt"]).done();
-    for says in ["the share in it is lost", "Back up keys/ again", "split the key anew"] {
+    for says in ["the share in it is lost", "`cosigner backup` again", "split the key anew"] {
         assert!(said.contains(says), "{said}");
     }
     ceremony

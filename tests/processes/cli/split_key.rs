@@ -210,7 +210,9 @@ fn cannot_write_below_a_file_and_leaves_nothing() {
 
 #[test]
 fn a_validator_is_told_to_listen_where_it_is_dialled() {
-    for (validator, listens) in [("10.0.0.1", "0.0.0.0"), ("[2001:db8::7]", "[::]")] {
+    for (validator, listens) in
+        [("10.0.0.1", "10.0.0.1"), ("198.51.100.7", "0.0.0.0"), ("[2001:db8::7]", "[::]")]
+    {
         let split = Ceremony::new().split_with("--validator", &format!("tcp://{validator}:26659"));
         let says = format!("priv_validator_laddr = \"tcp://{listens}:26659\"");
         assert!(split.stdout.contains(&says), "{}", split.stdout);

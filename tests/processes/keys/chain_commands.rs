@@ -10,7 +10,7 @@ use serde_json::Value;
 
 use crate::support::asker::{Ask, Asker, Ending, Kind};
 use crate::support::cli::{run, told};
-use crate::support::cluster::{CHAIN, Cluster, Shape};
+use crate::support::cluster::{CHAIN, Cluster, Shape, edit};
 use crate::support::findings::found;
 use crate::support::rig::Rig;
 use crate::support::second_chain::{SECOND, add_chains};
@@ -209,18 +209,17 @@ fn a_pause_that_is_approved_too_late_or_misses_a_cosigner_says_so() {
 }
 
 #[test]
-fn with_an_rpc_resume_waits_for_the_chain_only_if_it_has_reached_the_ceiling() {
+fn with_an_rpc_resume_waits_until_the_other_signer_is_quiet() {
     let mut rig = Rig::new(Shape::file(1)).started();
     told(rig.cluster.home(1), &["chain", "pause", "--at-height", "900"], "");
-    assert_eq!(
-        told(rig.cluster.home(1), &["resume"], "").lines().next(),
-        Some(format!("chain {CHAIN} is resumed").as_str())
-    );
+    fails(&rig.cluster, 1, &["resume"], 2, "below the ceiling of 900");
+    told(rig.cluster.home(1), &["resume", "--no-other-signer"], "");
     rig.sign_and_commit(3);
 
     // Another signer takes over above the ceiling, which is no foreign vote.
     told(rig.cluster.home(1), &["chain", "pause", "--at-height", "3"], "");
     rig.commit(rig.foreign(4, 9));
+    fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "from another signer");
     let (code, said) = rig.run_with_blocks(1, &["resume"]);
     assert!(code == 0 && said.contains("is resumed: heights above"), "{said}");
 
@@ -228,6 +227,50 @@ fn with_an_rpc_resume_waits_for_the_chain_only_if_it_has_reached_the_ceiling() {
     assert!(above > 9, "{above}");
     rig.refuses(above);
     rig.sign(above + 1);
+}
+
+#[test]
+fn a_resume_is_not_approved_if_another_signer_has_voted_since_it_was_proposed() {
+    let mut rig = Rig::new(Shape::new(2, 3)).started();
+    for id in [1, 2] {
+        told(rig.cluster.home(id), &["chain", "pause", "--at-height", "2"], "");
+    }
+    told(rig.cluster.home(1), &["resume", "--height", "4"], "");
+
+    rig.commit(rig.foreign(6, 9));
+    fails(&rig.cluster, 2, &["approve"], 3, "at 6/0/3, from another signer");
+    fails(&rig.cluster, 3, &["resume"], 3, "at 6/0/3, from another signer");
+    rig.refuses(5);
+}
+
+#[test]
+fn an_export_is_not_repeated_after_the_next_signer_has_voted() {
+    let rig = Rig::new(Shape::file(1)).started();
+    told(rig.cluster.home(1), &["chain", "export"], "");
+    rig.commit(rig.foreign(4, 9));
+    fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has voted since");
+}
+
+#[test]
+fn nothing_is_exported_while_an_approved_begin_could_activate_the_key() {
+    let (cluster, _node) = started(Shape::new(2, 3));
+    export(&cluster, CHAIN, || ());
+    told(cluster.home(2), &["begin", "--state-height", "9"], "");
+    fails(&cluster, 1, &["chain", "export"], 3, "`cosigner begin` is approved on member 2");
+
+    run(cluster.home(2), &["approve", "--withdraw"], "");
+    told(cluster.home(1), &["chain", "export"], "");
+}
+
+#[test]
+fn a_removal_does_not_reload_what_another_operator_is_still_editing() {
+    let (cluster, _first, _second) = two_chains();
+    export(&cluster, SECOND, || ());
+    edit(&cluster, 2, |text| text.replace("[ops]\n", "[ops]\nhosts = [\"draft.example\"]\n"));
+
+    let remove = ["chain", "remove", "--chain-id", SECOND];
+    fails(&cluster, 1, &remove, 1, "member 2: its cosigner.toml has changes that are not reloaded");
+    assert_eq!(listed_chains(&cluster, 2).unwrap().len(), 2);
 }
 
 #[test]

@@ -54,7 +54,7 @@ fn a_key_that_waits_disturbs_no_other_chain() {
         assert!(second.import_all(&cluster).contains("run `cosigner begin`"));
         cluster.ids().into_iter().for_each(|id| wait_proven(&cluster, id));
         assert!(cluster.ids().into_iter().all(|id| waits(cluster.home(id))));
-        found(&cluster, 1, "ceiling_reached");
+        found(&cluster, 1, "key_staged");
         assert!(!cluster.status(1).to_string().contains("validator_away"));
         assert_eq!(
             run(cluster.home(3), &["begin", "--state-height", "800000"], "").0,

@@ -96,6 +96,14 @@ fn a_vote_that_waited_for_a_frozen_cosigner_is_late() {
     let frozen = cluster.holder().unwrap();
 
     cluster.stop(frozen);
+    // A signal takes a moment to reach all threads.
+    let threads =
+        || std::fs::read_dir(format!("/proc/{}/task", cluster.pid(frozen))).unwrap().flatten();
+    let is_stopped = |thread: std::fs::DirEntry| {
+        std::fs::read_to_string(thread.path().join("status"))
+            .map_or(true, |status| status.contains("(stopped)"))
+    };
+    wait::until(TIMEOUT, || "all threads to stop".into(), || threads().all(is_stopped));
     signs(&mut asker, 9);
     cluster.cont(frozen);
 

@@ -15,6 +15,7 @@ use crate::support::cli::{said, told};
 use crate::support::cluster::{CHAIN, Cluster, Shape, command, edit};
 use crate::support::findings::{found, get};
 use crate::support::holders::{admit, reload, reshare, without_reload};
+use crate::support::staged::wait_proven;
 use crate::support::wait::TIMEOUT;
 use crate::support::{disk, key, wait};
 
@@ -365,7 +366,11 @@ fn a_height_that_is_too_far_ahead_and_a_chain_that_was_handed_over_name_the_comm
 
     day.run_on_all_stopped("`cosigner state export`", "state export", day.height);
     let finding = found(&day.cluster, 1, "ceiling_reached");
-    day.run_on_all_stopped(&finding, "state raise --chain-id", day.height + 1);
+    day.height += 1;
+    for id in day.cluster.ids() {
+        wait_proven(&day.cluster, id);
+        day.run(id, &finding, "begin --chain-id", day.height);
+    }
     day.is_well_but(&["votes_missed"]);
 }
 

@@ -148,6 +148,27 @@ fn a_wrong_passphrase_a_truncated_file_or_a_home_in_use_writes_nothing() {
 }
 
 #[test]
+fn shares_that_do_not_match_the_member_list_are_not_backed_up() {
+    let (cluster, _node) = started(Shape::new(2, 3));
+    backup(&cluster, 2, "first.backup");
+    told(cluster.home(1), &["reshare"], "");
+
+    // The shares from before the reshare, beside the member list from after it.
+    let (old, passphrase) = (cluster.directory().join("old"), path(&cluster, "backup-passphrase"));
+    told(
+        &old,
+        &["restore", &path(&cluster, "first.backup"), "--passphrase-file", &passphrase],
+        "restore",
+    );
+    fs::copy(cluster.home(2).join("cluster.toml"), old.join("cluster.toml")).unwrap();
+
+    let out = path(&cluster, "second.backup");
+    let (code, text) = run(&old, &["backup", "--out", &out, "--passphrase-file", &passphrase], "");
+    assert!(code != 0 && text.contains("from before its shares were renewed"), "{text}");
+    assert!(!fs::exists(out).unwrap());
+}
+
+#[test]
 fn encrypted_keys_stay_encrypted_in_a_backup_and_sign_after_a_restore() {
     let (mut cluster, mut node) = started(Shape::new(2, 3));
     cluster.terminate(2);
@@ -184,7 +205,9 @@ fn a_standalone_signer_is_restored_with_its_key_file_and_only_with_a_height() {
     });
     fs::create_dir(cluster.home(1).join("secrets")).unwrap();
     fs::rename(outside, cluster.home(1).join("secrets/key.json")).unwrap();
-    assert!(!backup(&cluster, 1, "1.backup").contains("Not in the backup"));
+    secret::write(cluster.home(1).join("secrets/unused.json"), "");
+    let text = backup(&cluster, 1, "1.backup");
+    assert!(text.contains("secrets/unused.json") && !text.contains("secrets/key.json"), "{text}");
     signs(&mut node, 5);
     lose_machine(&mut cluster, 1);
 

@@ -1,4 +1,4 @@
-//! Files of a home that come back older than they were: each row of the table in docs/restarts.md.
+//! Files of a home that come back older than they were: each row of the table in docs/backups.md.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,14 +13,14 @@ use crate::support::{disk, wait};
 /// The member whose files come back.
 const ONE: usize = 1;
 
-const PAGE: &str = include_str!("../../../docs/restarts.md");
+const PAGE: &str = include_str!("../../../docs/backups.md");
 
 /// Older than what, which files, and what is said.
 type Row = (String, Vec<String>, String);
 
-/// The rows below "What an older file does".
+/// The rows below "Backups of single files".
 fn rows() -> Vec<Row> {
-    let (_, table) = PAGE.split_once("### What an older file does").unwrap();
+    let (_, table) = PAGE.split_once("## Backups of single files").unwrap();
     let row = |line: &str| {
         let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
         let quoted = |cell: &str| {

@@ -258,7 +258,11 @@ fn a_ceiling_a_jump_a_missing_chain_and_a_flood_of_conflicts_leave_another_chain
     assert_eq!((&denied["reason"], &denied["height"]), (&"height_jump".into(), &5_000.into()));
     assert!(denied["text"].as_str().unwrap().contains("cosigner state raise"));
     let shown = cluster.running().into_iter().any(|id| {
-        let output = command().arg("status").arg("--home").arg(cluster.home(id)).output().unwrap();
+        let output = command()
+            .args(["status", "--chain-id", "partly-1", "--home"])
+            .arg(cluster.home(id))
+            .output()
+            .unwrap();
         String::from_utf8_lossy(&output.stdout).contains("last denied 5000/0/1")
     });
     assert!(shown, "`cosigner status` shows the denial");

@@ -148,7 +148,8 @@ def move(day, chain):
 def move_in(day):
     chain, hosts = day.chains[0], [day.hosts[number] for number in (1, 2, 3)]
     day.type(day.desk, quote("setup", "scp -p"))
-    day.type(day.desk, quote("setup", "split-key", {"cosmoshub-4": chain.id, "tcp://10.0.0.1:26659": chain.validator}))
+    day.type(day.desk, quote("setup", "split-key", {"cosmoshub-4": chain.id, "tcp://10.0.0.1:26659": chain.validator,
+                                                    "10.0.0.2:26657": chain.rpc}))
     day.type(day.desk, f"{quote('setup', 'umask')}\n{quote('setup', 'scp -rp')}", *[PASSPHRASE] * 6)
     day.chore(day.desk, quote("setup", "rm -r"))
     for host in hosts:
@@ -178,10 +179,10 @@ def add_chain(day):
 def change_setting(day):
     chain = day.chains[0]
     for host in day.members:
-        day.type(host, f"sudo -u cosigner sed -i '/^id = \"{chain.id}\"/a rpc = \"http://{chain.rpc}\"' /var/lib/cosigner/cosigner.toml")
+        day.type(host, f"sudo -u cosigner sed -i '/^id = \"{chain.id}\"/a give_up_after = \"30s\"' /var/lib/cosigner/cosigner.toml")
     for terminal in [day.open(host, quote("operation", "cosigner reload")) for host in day.members]:
         terminal.finish()
-    day.until_all("all know the RPC", lambda said: any(it.get("rpc") for it in said["chains"]))
+    day.until_all("all have the setting", lambda said: said["chains"][0]["settings"]["give_up_after"] == '"30s"')
 
 def admit(day, newcomers, proposal):
     """`proposal` makes the command from the lines of the new machines."""
@@ -231,6 +232,30 @@ def lose(day):
     day.pass_blocks(3)
     wait_until("the two others sign", lambda: next(filter(None, (chain.lacks_us() for chain in day.chains)), None))
 
+def clear_backlogs(day):
+    """Makes the nodes accept the connections that a vanished address left in their backlogs.
+
+    A node waits 5 s for such a connection, whenever it next changes its signer. Without this task, the cost of the
+    accident would fall on whichever later task happens to restart the cosigner that serves the node.
+    """
+    day.task.is_accident = True
+    live = {member["address"].split(":")[0] for member in status(day.members[0])["members"]}
+
+    def is_clear():
+        return all(live.issuperset(chain.backlog()) for chain in day.chains)
+
+    # A backlog is a queue, so each cosigner has to give way at most once.
+    for _ in day.members:
+        if is_clear():
+            return
+        for host in [host for host in day.members if any(it["connected"] for it in status(host)["validators"])]:
+            host.stop()
+            host.start()
+            day.pass_blocks(2)
+            day.settle()
+    if not is_clear():
+        raise Stuck("a node still has a connection of a vanished address")
+
 def replace(day):
     admit(day, [day.hosts[6]], lambda lines: quote("shares", "--replace", {"10.0.0.13:2222 sha256:…": lines[0]}))
     day.until_shared(2)
@@ -265,7 +290,7 @@ def back_up(day):
         raise Stuck("the backup from the setup is not reported as obsolete")
     for host in day.members:
         day.type(host, quote("backups", "cosigner backup"), PASSPHRASE, PASSPHRASE)
-        day.chore(host, "mv /var/tmp/cosigner-1.backup /root/last.backup")
+        day.chore(host, "mv /var/tmp/cosigner-1.backup last.backup")
     day.until_all("no backup is obsolete", lambda said: not said.get("backup_obsolete"))
 
 def restore(day):
@@ -320,8 +345,9 @@ def move_out(day):
 TASKS = [("move in from a key file", None, move_in), ("add a second chain", 7, add_chain),
          ("move it in", None, lambda day: move(day, day.chains[1])), ("change a setting", None, change_setting),
          ("2-of-3 to 3-of-5", 8, grow), ("back to 2-of-3", 6, shrink), ("(a machine vanishes)", None, lose),
-         ("replace it", 5, replace), ("renew a certificate", 3, renew_certificate),
-         ("a member's new address", 1, change_address), ("renew the shares", 1, renew_shares),
+         ("replace it", 5, replace), ("(its stale connections)", None, clear_backlogs),
+         ("renew a certificate", 3, renew_certificate), ("a member's new address", 1, change_address),
+         ("(its stale connections)", None, clear_backlogs), ("renew the shares", 1, renew_shares),
          ("back up all", 3, back_up), ("restore a lost disk", 2, restore),
          ("pause and resume", 4, pause_and_resume), ("move a chain out", 5, move_out)]
 # After these, the cluster rightly says that something is left to do.
@@ -339,8 +365,9 @@ def carry_out(day, task, action):
     day.look()
     logs = "".join(log_since(host, logged.get(host, 0)) for host in {*logged, *day.members})
     task.slowest = max(map(float, re.findall(r" signed .* total_ms=([\d.]+)", logs)), default=0)
-    task.restarts = sum(host.process is not process or process.poll() is not None
-                        for host, process in processes.items() if host.process) - (action is restore)
+    if action not in (restore, clear_backlogs):
+        task.restarts = sum(host.process is not process or process.poll() is not None
+                            for host, process in processes.items() if host.process)
 
 def pause(task, blocks):
     """Says how long the move took. True if that was too long."""
@@ -369,8 +396,8 @@ def report(day, tasks, missed):
                     missed.append(f"{task.name}: the validator was away for {LONGEST_MOVE} s or more")
             elif lost:
                 print(f"{task.name}: {chain.id} lacks our precommit at {ranges(lost)}")
-                explain(day, chain, lost)
                 if not task.is_accident and chain is not task.stops:
+                    explain(day, chain, lost)
                     missed.append(f"{task.name}: votes of {chain.id} were lost")
         if task.goal and task.commands > task.goal:
             missed.append(f"{task.name}: more than {task.goal} commands")

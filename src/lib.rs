@@ -69,6 +69,8 @@ pub mod signing;
 pub mod store;
 #[doc(hidden)]
 pub mod validator;
+#[doc(hidden)]
+pub mod wire_text;
 
 /// Helpers of `tests/support` name this crate as the tests there do.
 #[cfg(test)]

@@ -15,6 +15,6 @@ mod url;
 pub use answers::{Commit, NodeStatus, UnverifiedVote};
 pub use client::{RpcClient, RpcError};
 pub use comparison::{Compared, Comparison};
-pub use http::{block_on, get_local};
+pub use http::{LocalError, block_on, get_local};
 pub use reader::{ChainReader, LaterVote, Node, Search, most_current};
 pub use url::{RpcUrl, RpcUrls};

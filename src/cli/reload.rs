@@ -7,6 +7,7 @@ use super::running::no_reply;
 use super::{Failure, note, print, shown};
 use crate::home::Home;
 use crate::node::{ControlReply, ControlRequest, Reload, ask_node};
+use crate::wire_text::Refusal;
 
 /// How long the command waits. `systemctl reload` gives it 90 s.
 const PATIENCE: Duration = Duration::from_secs(30);
@@ -90,7 +91,9 @@ pub(super) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
                 said = what;
             }
             Ok(ControlReply::Step { .. }) => {}
-            Ok(ControlReply::Unfit { why }) if !why.starts_with("malformed request") => {
+            Ok(ControlReply::Unfit { why })
+                if Refusal::from_control_socket(&why) == Refusal::Rejected =>
+            {
                 return Err(Failure::usage(format!("{why}\nThe node goes on as it was.")));
             }
             // Its `/readyz` says so if it has a share that it does not use.

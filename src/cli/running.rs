@@ -11,7 +11,8 @@ use crate::config::{OpsListen, Overrides};
 use crate::home::Home;
 use crate::node::{ControlReply, ControlRequest, ask_node};
 use crate::ops::Status;
-use crate::rpc::get_local;
+use crate::rpc::{LocalError, get_local};
+use crate::wire_text::Refusal;
 
 /// Why a request to the running node's socket has no answer. `hint` says what to do if the node runs.
 pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {
@@ -28,11 +29,11 @@ pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {
 
 /// A request that the node refuses.
 pub(super) fn unfit(why: String) -> Failure {
-    match why.starts_with("malformed request") {
-        true => Failure::failed(
+    match Refusal::from_control_socket(&why) {
+        Refusal::UnknownRequest => Failure::failed(
             "the running node is of an earlier release, which does not know this: restart it with this program",
         ),
-        false => Failure::usage(why),
+        Refusal::Rejected => Failure::usage(why),
     }
 }
 
@@ -97,7 +98,12 @@ impl Running {
     }
 
     pub(super) fn get(&self, path: &str) -> Result<String, Failure> {
-        get_local(self.address, path).map_err(|why| self.no_answer(&why))
+        get_local(self.address, path).map_err(|error| match error {
+            LocalError::BadRequest(refusal) => {
+                Failure::failed(format!("the running node says: {}", refusal.trim_end()))
+            }
+            other => self.no_answer(&other),
+        })
     }
 
     pub(super) fn text(&self) -> Result<String, Failure> {
@@ -113,10 +119,6 @@ impl Running {
     }
 
     fn no_answer(&self, why: &dyn Display) -> Failure {
-        let why = why.to_string();
-        if let Some((_, refusal)) = why.split_once(" 400 Bad Request: ") {
-            return Failure::failed(format!("the running node says: {}", refusal.trim_end()));
-        }
         Failure::failed(format!(
             "no answer from http://{} ([ops] listen): {why}; \
              this node is not running, or it was started with another --ops-listen",

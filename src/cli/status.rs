@@ -11,8 +11,8 @@ use super::running::{Running, RunningArgs};
 use super::state::now;
 use crate::home::Home;
 use crate::ops::{
-    ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, Level, ServiceKeyStatus,
-    ServiceStatus, Status, ValidatorStatus,
+    ChainStatus, Finding, KeyFaultStatus, LastDenied, LastFailed, Level, NotReady,
+    ServiceKeyStatus, ServiceStatus, Status, ValidatorStatus,
 };
 use crate::types::ChainId;
 
@@ -105,16 +105,15 @@ impl Display for Screen<'_> {
             members(status, out)?;
         }
         // A word for each reason stands above; here is what to do. Keys stand below their chains.
-        let says_what = |line: &&str| line.contains(": ") && !line.starts_with("key_");
-        for line in status.why_not_ready().lines().filter(says_what) {
+        let mut explained = status.not_ready_lines();
+        explained.retain(|line| {
+            line.explanation.is_some() && line.reason() != Some(NotReady::KeyUnavailable)
+        });
+        for line in &explained {
             writeln!(out, "\nNOT READY  {line}")?;
         }
-        let is_shown = |it: &Finding| {
-            it.is_reason_of(*node_id)
-                && status
-                    .why_not_ready()
-                    .lines()
-                    .any(|line| says_what(&line) && line.starts_with(&it.word))
+        let is_shown = |finding: &Finding| {
+            finding.is_reason_of(*node_id) && explained.iter().any(|line| line.word == finding.word)
         };
         for finding in status.findings.iter().filter(|finding| !is_shown(finding)) {
             let level = if finding.level == Level::Problem { "PROBLEM" } else { "WARNING" };

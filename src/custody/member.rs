@@ -19,6 +19,7 @@ use crate::frost::dkg::DkgError;
 use crate::key_share::KeyShare;
 use crate::types::{ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::Record;
+use crate::wire_text::Refusal;
 
 pub trait Peers: Send + Sync {
     /// Asks another member. An error says why there is no answer.
@@ -640,7 +641,7 @@ fn answers_of_all<T>(
 
 fn unexpected(reply: CallReply) -> String {
     match reply {
-        CallReply::Refused(why) if why.starts_with("it does not know this step") => {
+        CallReply::Refused(why) if Refusal::from_peer(&why) == Refusal::UnknownRequest => {
             "is of an earlier release, which does not know this step: update it first".to_owned()
         }
         CallReply::Refused(why) => format!("refuses: {why}"),

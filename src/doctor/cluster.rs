@@ -22,7 +22,7 @@ use tower::{ServiceExt as _, service_fn};
 
 use super::Finding;
 use super::machine::{clock_differs, clock_offset};
-use crate::ops::{self, MemberStatus, Status};
+use crate::ops::{self, MemberStatus, NotReady, Status};
 use crate::peer::{client_config, other_certificate, root_cause};
 use crate::protocol::{Certificates, Identity};
 use crate::types::{CertificatePin, Cluster, Member, MemberId};
@@ -210,26 +210,26 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
             "restart the node, one cosigner after the other",
         )
     }];
-    let reasons = status.why_not_ready();
-    findings.extend(reasons.lines().map(|reason| {
-        let text = format!("the running node is not ready: {reason}");
-        let remedy = "look up the first word after the colon in docs/operation.md, words of readyz";
-        // Before go-live the validator still has its old signer, and a new cluster no key.
-        if reason == "no_validator" {
-            return Finding::warning(READY, text, "start the validator");
-        }
+    findings.extend(status.not_ready_lines().iter().map(|line| {
+        let text = format!("the running node is not ready: {line}");
         let mut limited = status.chains.iter().filter(|chain| chain.ceiling.is_some());
-        if reason == "ceiling_reached" && limited.all(|chain| chain.awaits_begin()) {
-            return Finding::warning(
+        match (line.reason(), &line.explanation) {
+            // Before go-live the validator still has its old signer, and a new cluster no key.
+            (Some(NotReady::NoValidator), _) => {
+                Finding::warning(READY, text, "start the validator")
+            }
+            (Some(NotReady::CeilingReached), None) if limited.all(|chain| chain.awaits_begin()) => {
+                Finding::warning(READY, text, "nothing yet: its key waits for `cosigner begin`")
+            }
+            (Some(NotReady::NoKey), Some(remedy)) => {
+                Finding::warning(READY, "the running node has no key yet", remedy)
+            }
+            _ => Finding::problem(
                 READY,
                 text,
-                "nothing yet: its key waits for `cosigner begin`",
-            );
+                "look up the first word after the colon in docs/operation.md, words of readyz",
+            ),
         }
-        if let Some(remedy) = reason.strip_prefix("no_key: ") {
-            return Finding::warning(READY, "the running node has no key yet", remedy);
-        }
-        Finding::problem(READY, text, remedy)
     }));
     if status.ready {
         findings.push(Finding::ok(READY, "the running node is ready"));

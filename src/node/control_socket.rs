@@ -37,6 +37,7 @@ use crate::home::Home;
 use crate::raft::RaftError;
 use crate::types::MemberId;
 use crate::validator::{Connection, ConnectionState};
+use crate::wire_text;
 
 pub(super) use self::caller::Caller;
 pub use self::line::{ControlReply, ControlRequest, LeaderAt, MadeShares, NodeCall, ask_node};
@@ -253,7 +254,7 @@ impl ControlHandler {
                 Some(keeper) => keeper.request(request).await,
                 None => ControlReply::Unfit { why: "this node signs alone".to_owned() },
             },
-            Err(why) => ControlReply::Unfit { why: format!("malformed request: {why}") },
+            Err(why) => ControlReply::Unfit { why: wire_text::unknown_control_request(&why) },
         }
     }
 

@@ -48,6 +48,10 @@ impl<C> Envelope<C> {
         Self { call, by: sent(caller.incarnation), to: known.map(sent) }
     }
 
+    pub(super) fn map<D>(self, convert: impl FnOnce(C) -> D) -> Envelope<D> {
+        Envelope { call: convert(self.call), by: self.by, to: self.to }
+    }
+
     /// The call, if neither process is superseded as far as both know.
     pub(super) fn open(self, from: MemberId, own: &Snapshot) -> Result<C, String> {
         let latest = own.incarnations.get(&from).copied().map(sent);
@@ -67,26 +71,50 @@ impl Peers for OtherMembers {
     }
 }
 
+/// Why a call has no answer. The text completes a sentence that starts with the cosigner that was called.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CallError {
+    #[error("runs a release that does not know this call")]
+    UnknownCall,
+    #[error("{0}")]
+    NoAnswer(String),
+}
+
 impl OtherMembers {
-    /// Asks another member. An error says why there is no answer.
+    /// Like [`Self::try_ask`], for callers that only display the error.
     pub(super) async fn ask<R: DeserializeOwned>(
         &self,
         to: MemberId,
         call: &(impl Serialize + Sync),
         limit: Duration,
     ) -> Result<R, String> {
-        let own = status(&self.events).await?.snapshot;
-        let call = serde_json::to_vec(&Envelope::new(call, to, &own));
-        let call = call.map_err(|why| why.to_string())?;
-        let reply = self.channels.make_shares(to, call, limit).await.map_err(|why| match why {
-            RaftCallError::Deadline { .. } => format!("has not answered within {limit:?}"),
-            RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
-            RaftCallError::Refused { reason, .. } => format!("refuses: {reason}"),
-            other => other.to_string(),
+        self.try_ask(to, call, limit).await.map_err(|error| error.to_string())
+    }
+
+    /// Calls another cosigner, and waits at most `limit` for its answer.
+    pub(super) async fn try_ask<R: DeserializeOwned>(
+        &self,
+        to: MemberId,
+        call: &(impl Serialize + Sync),
+        limit: Duration,
+    ) -> Result<R, CallError> {
+        let own = status(&self.events).await.map_err(CallError::NoAnswer)?.snapshot;
+        let call = serde_json::to_vec(&Envelope::new(call, to, &own))
+            .map_err(|error| CallError::NoAnswer(error.to_string()))?;
+
+        let reply = self.channels.make_shares(to, call, limit).await.map_err(|error| {
+            CallError::NoAnswer(match error {
+                RaftCallError::UnknownCall { .. } => return CallError::UnknownCall,
+                RaftCallError::Deadline { .. } => format!("has not answered within {limit:?}"),
+                RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
+                RaftCallError::Refused { reason, .. } => format!("refuses: {reason}"),
+                other => other.to_string(),
+            })
         })?;
-        let why =
+
+        let problem =
             if reply.is_empty() { "is starting or stopping" } else { "gives a malformed answer" };
-        serde_json::from_slice(&reply).map_err(|_| why.to_owned())
+        serde_json::from_slice(&reply).map_err(|_| CallError::NoAnswer(problem.to_owned()))
     }
 }
 

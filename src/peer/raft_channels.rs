@@ -55,7 +55,9 @@ pub enum RaftCallError {
     Deadline { to: MemberId, deadline: Duration },
     #[error("a raft message of {bytes} bytes is more than {MAX_RAFT_BYTES}")]
     TooLong { bytes: usize },
-    /// The member refused the call because of its release or its limits.
+    #[error("member {to} runs a release that does not know this call")]
+    UnknownCall { to: MemberId },
+    /// The member refused the call because of its limits.
     #[error("member {to} refused a raft call: {reason}")]
     Refused { to: MemberId, reason: String },
     /// The member has another member list or protocol.
@@ -155,10 +157,7 @@ async fn answer(
         Ok(Err(status)) => Err(match status.code() {
             // tonic has a timer of its own, which ends as a cancellation.
             Code::DeadlineExceeded | Code::Cancelled => RaftCallError::Deadline { to, deadline },
-            Code::Unimplemented => {
-                let reason = "it runs a release that does not know this call".to_owned();
-                RaftCallError::Refused { to, reason }
-            }
+            Code::Unimplemented => RaftCallError::UnknownCall { to },
             Code::FailedPrecondition => RaftCallError::OtherList { to, reason: describe(&status) },
             Code::OutOfRange | Code::ResourceExhausted => {
                 RaftCallError::Refused { to, reason: describe(&status) }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use http_body_util::{BodyExt as _, Empty, LengthLimitError, Limited};
 use hyper::body::Bytes;
 use hyper::header::{AUTHORIZATION, HeaderValue, USER_AGENT};
-use hyper::{Request, Response};
+use hyper::{Request, Response, StatusCode};
 use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::Client;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -121,18 +121,33 @@ pub fn block_on<T>(requests: impl Future<Output = T>) -> std::io::Result<T> {
     Ok(result)
 }
 
+/// Why a server on this machine did not return a page.
+#[derive(Debug, thiserror::Error)]
+pub enum LocalError {
+    /// The server refused the request, and explains why.
+    #[error("HTTP 400 Bad Request: {0}")]
+    BadRequest(String),
+    #[error("HTTP {status}: {body}")]
+    Status { status: StatusCode, body: String },
+    #[error("{0}")]
+    NoAnswer(String),
+}
+
 /// Returns the body at a path of a server on this machine. Fails for any status but 200.
-pub fn get_local(address: SocketAddr, path: &str) -> Result<String, String> {
-    let (http, url) = (Http::new(false)?, format!("http://{address}{path}"));
+pub fn get_local(address: SocketAddr, path: &str) -> Result<String, LocalError> {
+    let http = Http::new(false).map_err(LocalError::NoAnswer)?;
+    let url = format!("http://{address}{path}");
+
     // The caller's thread may already be driving a runtime, in which no second one can start.
-    let response = thread::scope(|scope| scope.spawn(|| block_on(http.get(&url, None))).join());
-    let response = response.map_err(|_| "the request has panicked".to_owned())?;
-    let response = response.map_err(|error| error.to_string())?;
-    let response = response.map_err(|error| error.to_string())?;
+    let response = thread::scope(|scope| scope.spawn(|| block_on(http.get(&url, None))).join())
+        .map_err(|_| LocalError::NoAnswer("the request has panicked".to_owned()))?
+        .map_err(|error| LocalError::NoAnswer(error.to_string()))?
+        .map_err(|error| LocalError::NoAnswer(error.to_string()))?;
 
     let body = String::from_utf8_lossy(response.body()).into_owned();
     match response.status() {
-        hyper::StatusCode::OK => Ok(body),
-        status => Err(format!("HTTP {status}: {body}")),
+        StatusCode::OK => Ok(body),
+        StatusCode::BAD_REQUEST => Err(LocalError::BadRequest(body)),
+        status => Err(LocalError::Status { status, body }),
     }
 }

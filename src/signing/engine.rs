@@ -38,6 +38,7 @@ use crate::signing::verified;
 use crate::signing::whole_keys::WholeKeys;
 use crate::types::{ChainId, Incarnation, MemberId, UnixMillis};
 use crate::watermark::Record;
+use crate::wire_text;
 use context::Peer;
 use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{
@@ -857,7 +858,7 @@ impl<R: TryCryptoRng> Engine<R> {
         let of_peer = || {
             self.cx.peers.iter().find_map(|(member, peer)| {
                 let why = peer.seen.misfits.get(chain)?;
-                Some(format!("{why}, says member {member}"))
+                Some(wire_text::observed_by(why, *member))
             })
         };
         self.cx.misfits.own(chain, self.cx.now).cloned().or_else(of_peer)

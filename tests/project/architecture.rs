@@ -116,8 +116,13 @@ const CORE: [Module; 16] = [
 ];
 
 /// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
-const PROGRAM: [Module; 24] = [
+const PROGRAM: [Module; 25] = [
     Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
+    Module {
+        name: "wire_text",
+        holds: "texts that other releases interpret, and that must not be reworded",
+        uses: &[],
+    },
     Module {
         name: "privval",
         holds: "the transports of a validator's messages: framing, SecretConnection, noise",
@@ -152,7 +157,7 @@ const PROGRAM: [Module; 24] = [
     Module {
         name: "custody",
         holds: "shares made by members that run: of a new key, of one that another program has split, or new ones of a key that signs meanwhile",
-        uses: &[],
+        uses: &["wire_text"],
     },
     Module {
         name: "backend",
@@ -162,7 +167,7 @@ const PROGRAM: [Module; 24] = [
     Module {
         name: "signing",
         holds: "requests, coordinator, and the messages of a state recovery: all of a signature but what needs sockets, disks or clocks",
-        uses: &["backoff", "raft", "protocol", "backend"],
+        uses: &["backoff", "wire_text", "raft", "protocol", "backend"],
     },
     Module {
         name: "validator",
@@ -187,7 +192,7 @@ const PROGRAM: [Module; 24] = [
     Module {
         name: "ops",
         holds: "findings, and what shows them: the live page, health, status, metrics, log lines",
-        uses: &["signing", "history"],
+        uses: &["wire_text", "signing", "history"],
     },
     Module {
         name: "localnet",
@@ -218,6 +223,7 @@ const PROGRAM: [Module; 24] = [
         name: "node",
         holds: "joins sockets, files, clocks and threads; decides nothing about signing",
         uses: &[
+            "wire_text",
             "store",
             "keystore",
             "raft",
@@ -245,6 +251,7 @@ const PROGRAM: [Module; 24] = [
         name: "cli",
         holds: "the commands, a file each",
         uses: &[
+            "wire_text",
             "store",
             "keystore",
             "raft",

@@ -12,10 +12,9 @@ use super::{ChangeKeeper, done, roster_of};
 use crate::custody::{Change, Vault as _};
 use crate::home::MemberChange;
 use crate::node::control_socket::ControlReply;
+use crate::node::share_calls::CallError;
 use crate::types::{HostPort, MemberId, name_members};
-
-/// What an earlier release says of these calls.
-const UNKNOWN: &str = "does not know this";
+use crate::wire_text::Refusal;
 
 /// How long a member may take to answer.
 const ANSWER: Duration = Duration::from_secs(3);
@@ -126,9 +125,16 @@ impl ChangeKeeper {
     }
 
     /// Asks all other members at once.
-    async fn call_all(&self, call: &ChangeCall) -> Vec<(MemberId, Result<ChangeReply, String>)> {
+    async fn call_all(&self, call: &ChangeCall) -> Vec<(MemberId, Result<ChangeReply, CallError>)> {
         let others = &self.parts.others;
-        let ask = async |member| (member, others.ask(member, call, ANSWER).await);
+        let ask = async |member| match others.try_ask(member, call, ANSWER).await {
+            Ok(ChangeReply::Refused(why))
+                if Refusal::from_peer(&why) == Refusal::UnknownRequest =>
+            {
+                (member, Err(CallError::UnknownCall))
+            }
+            reply => (member, reply),
+        };
         join_all(others.channels.others().into_iter().map(ask)).await
     }
 
@@ -144,9 +150,8 @@ impl ChangeKeeper {
 
     /// Refuses a change that a member could never approve, before anything is stored.
     pub(super) async fn check_releases(&self, change: &Change) -> Result<(), String> {
-        let is_earlier = |(member, reply): (MemberId, Result<ChangeReply, String>)| {
-            let is_unknown =
-                matches!(reply, Ok(ChangeReply::Refused(why)) | Err(why) if why.contains(UNKNOWN));
+        let is_earlier = |(member, reply): (MemberId, Result<ChangeReply, CallError>)| {
+            let is_unknown = matches!(reply, Err(CallError::UnknownCall));
             (is_unknown && !change.is_new(member)).then_some(member)
         };
         let earlier: Vec<MemberId> = self
@@ -172,10 +177,8 @@ impl ChangeKeeper {
         let not_stored = |(member, reply)| match reply {
             Ok(ChangeReply::Done) => None,
             Ok(ChangeReply::NotStored(why)) => Some(format!("member {member}: {why}")),
-            Ok(ChangeReply::Refused(why)) if !why.contains(UNKNOWN) => {
-                Some(format!("member {member} refuses: {why}"))
-            }
-            Ok(_) => Some(format!(
+            Ok(ChangeReply::Refused(why)) => Some(format!("member {member} refuses: {why}")),
+            Ok(_) | Err(CallError::UnknownCall) => Some(format!(
                 "member {member} is of an earlier release: set `addresses` of [node] there"
             )),
             Err(why) => Some(format!("member {member} {why}")),

@@ -7,6 +7,7 @@ use crate::ops::status::finding::{LINK_REFUSED, MEMBER_AWAY, WRONG_ADDRESS};
 use crate::ops::status::{MemberStatus, PendingAction, RefusalStatus, Status};
 use crate::ops::view::View;
 use crate::types::{Edition, MemberId, Outdated, Refusal};
+use crate::wire_text::Inability;
 
 /// With less room, a cosigner may soon not start again: its start writes tens of MiB at most.
 const LITTLE_SPACE: u64 = 100 << 20;
@@ -128,8 +129,9 @@ fn unable(view: &View, own: &Status) -> Vec<Finding> {
         }
     }
     let finding = |((member, chain), why): ((u16, &String), &String)| {
-        let (why, remedy) = why.split_once(": ").unwrap_or((why, "read its log"));
-        let text = format!("chain {chain}: member {member} cannot sign, because {why}");
+        let Inability { cause, remedy } = Inability::parse(why);
+        let remedy = remedy.unwrap_or("read its log");
+        let text = format!("chain {chain}: member {member} cannot sign, because {cause}");
         Finding::warning("member_unable", text, remedy).of_chain(chain).of_member(member)
     };
     let is_listed = |((member, _), _): &((u16, &String), &String)| {

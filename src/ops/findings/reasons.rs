@@ -6,6 +6,7 @@ use super::Finding;
 use crate::ops::status::ready::{Line, NotReady};
 use crate::ops::status::{ChainStatus, Status};
 use crate::ops::view::View;
+use crate::wire_text;
 
 /// The reasons of all members. What all of them say stops the votes; what some say does not.
 pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
@@ -51,9 +52,7 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
     };
     let remedy = match (&line.explanation, handed_over) {
         // Every member tells what the validator of one asks for.
-        (Some(said), _) => {
-            said.rsplit_once(", says member ").map_or(said.as_str(), |it| it.0).to_owned()
-        }
+        (Some(said), _) => wire_text::without_observer(said).to_owned(),
         (None, Some(_)) if awaits_begin => {
             "stop the old signer for good, then run `cosigner begin` on one cosigner, and `cosigner approve` on others".to_owned()
         }

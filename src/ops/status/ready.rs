@@ -176,19 +176,26 @@ pub fn assess(status: &mut Status) {
     status.ready = status.not_ready.is_empty();
 }
 
-pub(in crate::ops) struct Line<'s> {
-    pub(in crate::ops) word: &'s str,
-    pub(in crate::ops) chain: Option<&'s ChainStatus>,
-    pub(in crate::ops) explanation: Option<String>,
+/// One line of the answer of `/readyz`.
+#[derive(Debug)]
+pub struct Line<'s> {
+    pub word: &'s str,
+    pub chain: Option<&'s ChainStatus>,
+    pub explanation: Option<String>,
 }
 
 impl Status {
     /// The answer of `/readyz` when the node is not ready. Each reason has a line that begins with
     /// its word. Unusable keys have a line for each chain, with the cause.
     pub fn why_not_ready(&self) -> String {
-        let mut lines: Vec<String> = self.lines().iter().map(|line| format!("{line}\n")).collect();
-        lines.dedup();
-        lines.concat()
+        self.not_ready_lines().iter().map(|line| format!("{line}\n")).collect()
+    }
+
+    /// The lines of [`Self::why_not_ready`].
+    pub fn not_ready_lines(&self) -> Vec<Line<'_>> {
+        let mut lines = self.lines();
+        lines.dedup_by_key(|line| line.to_string());
+        lines
     }
 
     pub(in crate::ops) fn has_active_key(&self) -> bool {
@@ -285,6 +292,11 @@ impl Status {
 }
 
 impl Line<'_> {
+    /// `None` for a reason code of a later release.
+    pub fn reason(&self) -> Option<NotReady> {
+        NotReady::of(self.word)
+    }
+
     /// Its word, and the cause where a key cannot be used.
     pub(in crate::ops) fn head(&self) -> String {
         let is_of_key = self.word == NotReady::KeyUnavailable.word();

@@ -20,6 +20,7 @@ mod doctor;
 mod drain;
 mod explain;
 mod failure;
+mod help;
 mod init;
 mod keygen;
 mod keys;
@@ -57,27 +58,28 @@ use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior,
 use crate::home::Home;
 use crate::ops::{VERSION, write_last};
 use failure::Failure;
+#[doc(hidden)]
+pub use help::GROUPS;
 
-/// A remote signer for CometBFT validators. The key is split among several machines, or whole in a file, a
-/// PKCS#11 token or AWS KMS. No request can make it double-sign.
+/// A remote signer for CometBFT validators, with the key split among several machines or kept whole
+/// in a file, a PKCS#11 token or AWS KMS
 #[derive(Debug, Parser)]
 #[command(
     name = "cosigner",
     version = VERSION,
     after_help = "\
-Begin here:
-  cosigner localnet                try it out on this machine
-  cosigner split-key --help        split a validator's key among cosigners
-  cosigner init --help             sign with a whole key: a file, a PKCS#11 token, AWS KMS
-  cosigner member --help           make a cluster whose members belong to several people
-  cosigner config check            check whether a home is fit to start
-  cosigner doctor                  look for what is unfit about machine, disk and cluster
-  cosigner start                   run it
+Where to start:
+  cosigner localnet                  try a cluster on this machine
+  cosigner split-key --help          set up a cluster for an existing validator key
+  cosigner begin --help              cut over from the old signer
+  cosigner propose --help            add, remove or replace a cosigner
+  cosigner chain export --help       move a chain to another signer
+  cosigner doctor                    find out what is wrong
 
-Exit codes: 0 done; 1 failed while running; 2 bad usage or configuration; 3 refused for safety."
+Exit codes: 0 success; 1 runtime failure; 2 invalid usage or configuration; 3 refused for safety."
 )]
 struct Cli {
-    /// The node's home: cosigner.toml, cluster.toml, keys/ and state/ [default: ~/.cosigner, or else /var/lib/cosigner if only that exists]
+    /// The cosigner's home directory [default: ~/.cosigner, or /var/lib/cosigner if only that exists]
     #[arg(long, global = true, env = "COSIGNER_HOME", value_name = "DIR")]
     home: Option<PathBuf>,
     #[command(subcommand)]
@@ -150,7 +152,7 @@ pub fn main() -> ExitCode {
     // Whatever this process makes, sled's files too, is for its owner alone.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     // Bad usage ends here, with exit code 2.
-    let program = variables::without_empty(Cli::command(), &variables::is_empty);
+    let program = variables::without_empty(help::with_groups(Cli::command()), &variables::is_empty);
     let user = std::env::home_dir().filter(|_| !Path::new("~").exists());
     let arguments = std::env::args_os().map(|argument| in_home(argument, user.as_deref()));
     let matches = program.get_matches_from(arguments);
@@ -191,13 +193,13 @@ fn shortened(message: String) -> String {
     }
     let first: String = message.chars().take(END).collect();
     let last: String = message.chars().skip(END.saturating_add(left_out)).collect();
-    format!("{first} … ({left_out} characters left out) … {last}")
+    format!("{first} … ({left_out} characters omitted) … {last}")
 }
 
 /// The program with all its commands and flags, each with its full name: for pages and completions.
 #[doc(hidden)]
 pub fn program() -> clap::Command {
-    let mut program = Cli::command().disable_help_subcommand(true);
+    let mut program = help::with_groups(Cli::command()).disable_help_subcommand(true);
     program.build();
     program
 }
@@ -268,8 +270,9 @@ fn home_or_default(given: Option<PathBuf>, is_creating: bool) -> Result<Home, Fa
     let of_user = std::env::home_dir().map(|home| home.join(".cosigner"));
     let packaged = (!is_creating).then(|| PathBuf::from(PACKAGED_HOME));
     let path = given.or_else(|| default_home(of_user, packaged));
-    let path =
-        path.ok_or_else(|| Failure::usage("no home: give --home DIR, or set COSIGNER_HOME"))?;
+    let path = path.ok_or_else(|| {
+        Failure::usage("cannot find a home directory. Pass --home DIR or set COSIGNER_HOME")
+    })?;
     Ok(Home::new(&path))
 }
 
@@ -307,7 +310,7 @@ fn note(line: Arguments<'_>) {
 }
 
 fn no_output(why: io::Error) -> Failure {
-    Failure::failed(format!("standard output cannot be written: {why}"))
+    Failure::failed(format!("cannot write to standard output: {why}"))
 }
 
 #[cfg(test)]
@@ -367,7 +370,7 @@ mod tests {
         assert_eq!(shortened("x".repeat(40_000)), "x".repeat(40_000));
         let text = shortened(format!("file:3: {}: use info", "é".repeat(3_000_000)));
         assert!(text.starts_with("file:3: é") && text.ends_with("é: use info"), "{text}");
-        assert!(text.chars().count() < 40_100 && text.contains("characters left out"), "{text}");
+        assert!(text.chars().count() < 40_100 && text.contains("characters omitted"), "{text}");
     }
 
     #[test]
@@ -387,7 +390,7 @@ mod tests {
         for command in commands() {
             let name = command.get_bin_name().unwrap_or("cosigner").to_owned();
             let about = command.get_about().map(ToString::to_string).unwrap_or_default();
-            assert!(!about.is_empty() && (!about.ends_with('.') || name == "cosigner"), "{name}");
+            assert!(!about.is_empty() && !about.ends_with('.'), "{name}");
             for flag in command.get_arguments() {
                 let id = flag.get_id();
                 let help = flag.get_help().map(ToString::to_string).unwrap_or_default();

@@ -124,13 +124,15 @@ impl Keystore {
         self.members.compare(cluster).map_err(|mismatch| {
             let listed = || cluster.members().keys();
             // The same cluster: members have joined or left between the two.
-            if self.members.hash != cluster.members_hash() || listed().eq(self.members.pins.keys()) {
+            if self.members.hash != cluster.members_hash() || listed().eq(self.members.pins.keys())
+            {
                 return self.differs(&mismatch);
             }
             KeystoreError::Unfit(format!(
-                "{} is for {}, and cluster.toml has {}. If keys/ is from a backup, put the cluster.toml of the same backup \
-                 back, too, and run `cosigner member add` and `cosigner member remove` here as on the others since then. If \
-                 cluster.toml is the older one, take it from another member",
+                "{} is for {}, but cluster.toml lists {}. If cluster.toml is outdated, copy it \
+                 from another cosigner. If keys/ was restored from a backup, restore cluster.toml \
+                 from the same backup, then repeat the later membership changes here with \
+                 `cosigner member add` and `cosigner member remove`",
                 self.path.display(),
                 name_members(self.members.pins.keys()),
                 name_members(listed()),
@@ -176,7 +178,7 @@ impl Keystore {
     }
 
     fn read(path: &Path, records: Records) -> Result<Self, KeystoreError> {
-        let what = "the seal of the members";
+        let what = "the sealed member list";
         let members = records.get(NODE, MEMBERS)?.ok_or_else(|| lost(path, what, "missing"))?;
         let decoded =
             |bytes: &[u8]| SealedMembers::decode(bytes).ok_or_else(|| lost(path, what, "damaged"));
@@ -193,7 +195,7 @@ impl Keystore {
     /// This node's identity: opaque secret bytes, which `protocol` made.
     pub fn identity(&self) -> Result<Zeroizing<Vec<u8>>, KeystoreError> {
         let bytes = self.records.get(NODE, IDENTITY)?;
-        bytes.ok_or_else(|| lost(&self.path, "this node's identity", "missing"))
+        bytes.ok_or_else(|| lost(&self.path, "this cosigner's identity", "missing"))
     }
 
     /// The shares of these chains, after comparing members and keys with what was sealed.
@@ -257,16 +259,20 @@ impl Keystore {
         };
         let held = held.ok_or_else(|| {
             KeystoreError::Unfit(format!(
-                "{}: no share of the key of chain {chain}. If this member has left the cluster, never start it again, and destroy \
-                 its home. Otherwise remove that [[chain]] from cosigner.toml, or use the home that `split-key` wrote for it",
+                "{}: no share of the key of chain {chain}. If this cosigner has been removed from \
+                 the cluster, never start it again, and destroy its home directory. Otherwise, \
+                 remove that [[chain]] from cosigner.toml, or use the home directory that \
+                 `cosigner split-key` created for it",
                 self.path.display()
             ))
         })?;
         if held.public_key == key.public_key && held.generation < key.generation {
             return Err(KeystoreError::Unfit(format!(
-                "{}: the share of chain {chain} is from before its shares were renewed (generation {}, and cluster.toml has \
-                 {}), so it does not fit those of the other members. Bring keys/ back from a later backup; without one, put the \
-                 cluster.toml back that belongs to these keys, start, and run `cosigner reshare` on another member",
+                "{}: the share of chain {chain} predates a reshare (share generation {}, but \
+                 cluster.toml has {}), so it does not match the other cosigners' shares. Restore \
+                 keys/ from a newer backup. If you have none, restore the cluster.toml that \
+                 matches this keys/ directory, start this cosigner, and run `cosigner reshare` on \
+                 another cosigner",
                 self.path.display(),
                 held.generation,
                 key.generation
@@ -301,8 +307,8 @@ impl Keystore {
 
     fn differs(&self, mismatch: &str) -> KeystoreError {
         KeystoreError::Unfit(format!(
-            "cluster.toml is not the one that the shares in {} were dealt with: {mismatch}. \
-             Take cluster.toml from another member, and compare: only addresses may change by hand",
+            "cluster.toml does not match the member list sealed in {}: {mismatch}. Compare it with \
+             cluster.toml from another cosigner. Only addresses may be edited manually",
             self.path.display()
         ))
     }
@@ -338,12 +344,12 @@ fn check_share(
     }
     let other = key.verifying_shares.iter().find(|(_, theirs)| *theirs == public);
     let whose = other.map_or_else(
-        || " nor any other's in cluster.toml".to_owned(),
-        |(member, _)| format!(" but that of member {member}"),
+        || " or to any other cosigner in cluster.toml".to_owned(),
+        |(member, _)| format!(" but to cosigner {member}"),
     );
     Err(KeystoreError::Unfit(format!(
-        "the share of chain {chain} in keys/ is not that of member {me}{whose}; \
-         each home has its own keys/: put the right one here"
+        "the share of chain {chain} in keys/ does not belong to cosigner {me}{whose}. Restore this \
+         cosigner's own keys/"
     )))
 }
 
@@ -353,7 +359,8 @@ fn cluster_key<'c>(cluster: &'c Cluster, chain: &ChainId) -> Result<&'c ClusterK
 
 fn not_in_cluster(chain: &ChainId) -> KeystoreError {
     KeystoreError::Unfit(format!(
-        "cluster.toml has no [[key]] with a threshold for chain {chain}; take the file from another member"
+        "cluster.toml has no [[key]] with a threshold for chain {chain}. Copy the file from \
+         another cosigner"
     ))
 }
 
@@ -361,7 +368,7 @@ fn not_in_cluster(chain: &ChainId) -> KeystoreError {
 fn lost(path: &Path, what: &str, how: &str) -> KeystoreError {
     let path = path.display();
     KeystoreError::Unfit(format!(
-        "{path}: {what} is {how}; bring keys/ (never state/) back from its backup"
+        "{path}: {what} is {how}. Restore keys/ (never state/) from a backup; see docs/backups.md"
     ))
 }
 
@@ -387,8 +394,9 @@ pub enum KeystoreError {
     #[error("{path}: {source}{}", restore(source), path = path.display())]
     Open { path: PathBuf, source: StoreError },
     #[error(
-        "{path} is encrypted with another secret than the one given. Put the right one back; to change the secret, run \
-         `cosigner keys encrypt --old-secret …`. Without its secret the share in it is lost", path = .0.display()
+        "{path} is encrypted with a different secret. Provide the correct secret; the shares \
+         cannot be recovered without it. To change the secret, run `cosigner keys encrypt \
+         --old-secret …`", path = .0.display()
     )]
     WrongSecret(PathBuf),
     /// A secret that cannot be used: it is too short, say.
@@ -406,6 +414,6 @@ const fn restore(source: &StoreError) -> &'static str {
         | StoreError::Io { .. }
         | StoreError::Refused { .. }
         | StoreError::Full { .. } => "",
-        _ => "; bring keys/ (never state/) back from its backup",
+        _ => ". Restore keys/ (never state/) from a backup; see docs/backups.md",
     }
 }

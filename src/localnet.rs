@@ -42,12 +42,12 @@ pub struct Show {
 /// Starts everything, shows a line for each block, and removes everything again.
 pub fn run(show: &Show) -> io::Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(failed("no runtime"))?;
+    let runtime = runtime.map_err(failed("cannot start the async runtime"))?;
     runtime.block_on(async {
         tokio::select! {
             // First, so that no signal comes before somebody listens for it.
             biased;
-            signal = ended_by_signal() => signal.map_err(failed("no signals")),
+            signal = ended_by_signal() => signal.map_err(failed("cannot install signal handlers")),
             // What was begun is dropped here: that ends the processes and removes their files.
             ended = show_blocks(show) => ended,
         }
@@ -76,7 +76,7 @@ async fn show_blocks(show: &Show) -> io::Result<()> {
 
 async fn with_small_validator(show: &Show, screen: &mut Screen) -> io::Result<()> {
     let listening = Node::listen("tcp://127.0.0.1:0", CHAIN).await;
-    let mut node = listening.map_err(failed("the validator cannot listen"))?;
+    let mut node = listening.map_err(failed("the simulated node cannot listen"))?;
     let mut cluster = Cluster::start(&node.address(), None).await?;
     screen.begin(&cluster)?;
     let mut plan = Plan {
@@ -129,10 +129,10 @@ struct Screen {
 
 impl Screen {
     fn begin(&self, cluster: &Cluster) -> io::Result<()> {
-        let leader = cluster.leader().map_or_else(|| "nobody".to_owned(), |id| id.to_string());
+        let leader = cluster.leader().map_or_else(|| "unknown".to_owned(), |id| id.to_string());
         print(&format!(
-            "a throwaway key is split among cosigners 1, 2 and 3; any two of them sign; {leader} leads\n\
-             the live page of cosigner 1: {}\n\n{}",
+            "Started a 2-of-3 cluster with a throwaway key (cosigners 1, 2 and 3). Leader: \
+             {leader}\nStatus page of cosigner 1: {}\n\n{}",
             cluster.page(),
             HEADER
         ))
@@ -159,7 +159,8 @@ impl Screen {
             print(&format!("validator: {}\n", summary.to_string().trim_start_matches("summary ")))?;
         }
         print(
-            "This is a trial, not a benchmark: everything shares this machine, and the program may be built without optimisation.\n",
+            "This is a demo, not a benchmark. All processes share this machine, and the binary may \
+             be an unoptimized build.\n",
         )
     }
 }
@@ -168,11 +169,11 @@ impl Screen {
 fn print(text: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     let written = out.write_all(text.as_bytes()).and_then(|()| out.flush());
-    written.map_err(failed("standard output cannot be written"))
+    written.map_err(failed("cannot write to standard output"))
 }
 
 /// Over the lines of the blocks.
-const HEADER: &str = "  height  round      after  leader shares of  precommit in\n";
+const HEADER: &str = "  height  round   interval  leader   signers     precommit\n";
 
 /// A block as the validator saw it.
 struct Row {
@@ -186,8 +187,8 @@ impl Row {
     fn of(block: &Block) -> Self {
         let remark = match (block.refused, block.retries) {
             (0, 0) => String::new(),
-            (0, retries) => format!("asked {retries} times again"),
-            (refused, _) => format!("refused {refused} times"),
+            (0, retries) => format!("retries: {retries}"),
+            (refused, _) => format!("refusals: {refused}"),
         };
         Self { height: block.height, round: block.round, remark }
     }
@@ -236,7 +237,7 @@ impl Failover {
         if let (Some(died), Some(dead)) = (died, self.dead) {
             let ms = died.elapsed().as_millis();
             events
-                .push(format!("the first block without cosigner {dead}, {ms} ms after its death"));
+                .push(format!("first block without cosigner {dead}, {ms} ms after it was killed"));
         }
         match self.dead {
             // Nothing begins that would not be seen to its end.
@@ -244,13 +245,13 @@ impl Failover {
                 if let Some(leader) = cluster.leader() {
                     cluster.kill_member(leader)?;
                     (self.dead, self.died) = (Some(leader), Some(Instant::now()));
-                    events.push(format!("kill -9 of cosigner {leader}, the leader"));
+                    events.push(format!("killed the leader, cosigner {leader} (kill -9)"));
                 }
             }
             Some(dead) if seen % CYCLE == RETURN && left != Some(0) => {
                 cluster.start_member(dead)?;
                 self.dead = None;
-                events.push(format!("cosigner {dead} is started again"));
+                events.push(format!("restarted cosigner {dead}"));
             }
             _ => {}
         }

@@ -88,13 +88,14 @@ impl Store {
         match store.get(FORMAT_NAMESPACE, FORMAT_KEY)? {
             Some(format) if format == FORMAT => Ok(store),
             Some(format) => Err(StoreError::Unfit(format!(
-                "the store at {} has format {:?}, this program reads {:?}",
+                "the database at {} has format {:?}, but this release reads {:?}",
                 path.display(),
                 String::from_utf8_lossy(&format),
                 String::from_utf8_lossy(FORMAT)
             ))),
             None => Err(StoreError::Unfit(format!(
-                "the store at {} has no format record: its creation did not finish, or it is damaged",
+                "the database at {} has no format record, so it is damaged or was never fully \
+                 created",
                 path.display()
             ))),
         }
@@ -249,21 +250,29 @@ pub enum StoreError {
     /// namespace has another length than allowed.
     #[error("{0}")]
     Unfit(String),
-    #[error("{} has mode {mode:04o}, allowed is at most 0700; run: chmod 700 {}", path.display(), path.display())]
+    #[error(
+        "{} has permissions {mode:04o}, but at most 0700 is allowed; run: chmod 700 {}",
+        path.display(),
+        path.display()
+    )]
     LooseMode { path: PathBuf, mode: u32 },
-    #[error("the store at {} is in use by another process; stop that one first", path.display())]
+    #[error(
+        "the database at {} is in use by another process; stop that process first",
+        path.display()
+    )]
     InUse { path: PathBuf },
     #[error("could not {doing} {}: {source}", path.display())]
     Io { doing: &'static str, path: PathBuf, source: Arc<io::Error> },
     #[error(
-        "the disk is full: the database could not {doing}; make room, and start again: nothing is lost"
+        "the database could not {doing} because the disk is full. No data was lost. Free up disk \
+         space and restart the cosigner"
     )]
     Full { doing: &'static str },
     #[error("the database could not {doing}: {error}")]
     Refused { doing: &'static str, error: String },
     #[error("the database could not {doing}: {error}")]
     Engine { doing: &'static str, error: String },
-    #[error("the thread that writes the store has died; restart the cosigner")]
+    #[error("the database writer thread has died; restart the cosigner")]
     WriterDied,
 }
 

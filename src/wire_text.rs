@@ -14,6 +14,9 @@ const UNKNOWN_CALL: &str = "it does not know this step";
 /// Starts the control socket's answer to a request that it cannot parse.
 const UNKNOWN_CONTROL_REQUEST: &str = "malformed request";
 
+/// Ends a cosigner's refusal of a reshare that its operator has not approved yet.
+pub const AWAITS_OPERATOR: &str = "waits for its own operator: run the same command on it, too";
+
 /// Precedes the member ID in a mismatch that another cosigner has observed.
 const OBSERVED_BY: &str = ", says member ";
 
@@ -25,6 +28,8 @@ const BEFORE_REMEDY: &str = ": ";
 pub enum Refusal {
     /// The process runs an earlier release, which does not have this request.
     UnknownRequest,
+    /// The cosigner's own operator has yet to approve the reshare.
+    AwaitsOperator,
     /// The process understood the request. Its text is only for display.
     Rejected,
 }
@@ -32,7 +37,13 @@ pub enum Refusal {
 impl Refusal {
     /// Classifies another cosigner's refusal of a call.
     pub fn from_peer(text: &str) -> Self {
-        if text.starts_with(UNKNOWN_CALL) { Self::UnknownRequest } else { Self::Rejected }
+        if text.starts_with(UNKNOWN_CALL) {
+            Self::UnknownRequest
+        } else if text.ends_with(AWAITS_OPERATOR) {
+            Self::AwaitsOperator
+        } else {
+            Self::Rejected
+        }
     }
 
     /// Classifies a refusal that arrived on the control socket.
@@ -102,6 +113,14 @@ mod tests {
 
         assert_eq!(unknown_control_request(&"unknown variant `x`"), released);
         assert_eq!(Refusal::from_control_socket(released), Refusal::UnknownRequest);
+    }
+
+    #[test]
+    fn a_missing_approval_is_read_as_earlier_releases_write_it() {
+        let released = "waits for its own operator: run the same command on it, too";
+
+        assert_eq!(AWAITS_OPERATOR, released);
+        assert_eq!(Refusal::from_peer(released), Refusal::AwaitsOperator);
     }
 
     #[test]

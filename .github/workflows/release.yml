@@ -1,4 +1,4 @@
-# Publishes what scripts/package makes of a tag. docs/install.md says how to do the same by hand.
+# Publishes what scripts/package makes of a tag. CONTRIBUTING.md says how to do the same by hand.
 name: release
 
 on:

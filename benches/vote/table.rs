@@ -1,4 +1,4 @@
-//! A report in words: a table for the terminal and one for docs/speed.md.
+//! A report in words: a table for the terminal and one for docs/internals/speed.md.
 
 use std::iter;
 

@@ -94,10 +94,10 @@ pub struct Approved {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ApprovalFault {
     /// It belongs to another session. Approvals of different sessions are never added up.
-    #[error("an approval of another session")]
+    #[error("the approval belongs to another session")]
     OtherSession,
     /// It was given to another coordinator.
-    #[error("an approval for coordinator {found}, this is {expected}")]
+    #[error("the approval is for coordinator {found}, but this is cosigner {expected}")]
     OtherCoordinator {
         /// This member.
         expected: MemberId,
@@ -105,13 +105,13 @@ pub enum ApprovalFault {
         found: MemberId,
     },
     /// It is for other bytes.
-    #[error("an approval of other bytes")]
+    #[error("the approval is for different bytes")]
     OtherContent,
     /// The member was not asked.
-    #[error("an approval of member {0}, which was not asked")]
+    #[error("the approval is from cosigner {0}, which was not asked")]
     NotAsked(MemberId),
     /// It comes from another incarnation of the member than the one that was asked.
-    #[error("an approval of incarnation {found}, asked was {expected}")]
+    #[error("the approval is from incarnation {found}, but incarnation {expected} was asked")]
     OtherIncarnation {
         /// The incarnation that was asked.
         expected: Incarnation,
@@ -119,7 +119,7 @@ pub enum ApprovalFault {
         found: Incarnation,
     },
     /// The own approval has no receipt of a durable write that covers it (I3).
-    #[error("the own watermark does not cover these bytes yet")]
+    #[error("this cosigner's watermark does not cover these bytes yet")]
     NotWatermarked,
 }
 

@@ -155,8 +155,9 @@ pub fn read_text(path: &Path) -> io::Result<Zeroizing<String>> {
     // One byte more tells a file that is too long from one that just fits.
     let read = file.take(LONGEST_TEXT + 1).read_to_end(&mut content)?;
     if read as u64 > LONGEST_TEXT {
-        let why =
-            format!("it has more than {LONGEST_TEXT} bytes, so it is another file, or damaged");
+        let why = format!(
+            "the file is larger than {LONGEST_TEXT} bytes, so it is damaged or the wrong file"
+        );
         return Err(io::Error::new(ErrorKind::FileTooLarge, why));
     }
     let text = text_of(&content).map_err(|why| io::Error::new(ErrorKind::InvalidData, why))?;
@@ -266,7 +267,7 @@ mod tests {
         let most = usize::try_from(LONGEST_TEXT).unwrap();
         assert_eq!(read(&vec![b'a'; most]).unwrap().len(), most);
         let refused = |content: &[u8]| read(content).unwrap_err().to_string();
-        assert!(refused(&vec![b'a'; most + 1]).contains("more than 4194304 bytes"));
+        assert!(refused(&vec![b'a'; most + 1]).contains("larger than 4194304 bytes"));
         assert_eq!(*read(b"\xef\xbb\xbfa = 1\r\n").unwrap(), "a = 1\r\n");
         assert!(refused(b"\xff\xfea\0").contains("UTF-16"));
         assert!(refused(b"\xe9").contains("UTF-8"));

@@ -99,7 +99,8 @@ pub enum ChainKeyError {
     Whole(ChainId),
     /// The threshold of the approvals does not match the number of members (I7).
     #[error(
-        "the key of chain {chain} takes {approvals} approvals, but there are {members} members"
+        "the key of chain {chain} requires {approvals} approvals, but the cluster has {members} \
+         cosigners"
     )]
     Majority {
         /// The chain.
@@ -110,7 +111,7 @@ pub enum ChainKeyError {
         members: usize,
     },
     /// A public key or public share does not decode.
-    #[error("the key of chain {chain} in the member list: {source}")]
+    #[error("the member list has an invalid key for chain {chain}: {source}")]
     Encoding {
         /// The chain.
         chain: ChainId,
@@ -118,7 +119,7 @@ pub enum ChainKeyError {
         source: FrostError,
     },
     /// No private key can exist for the public key.
-    #[error("the key of chain {chain}: {source}")]
+    #[error("the key of chain {chain} is invalid: {source}")]
     Unfit {
         /// The chain.
         chain: ChainId,
@@ -127,8 +128,8 @@ pub enum ChainKeyError {
     },
     /// The share is not this member's.
     #[error(
-        "the share of chain {chain} is not that of member {me}: \
-         this home's keys/ belong to another member or another cluster"
+        "the share for chain {chain} does not belong to cosigner {me}. The files in keys/ are from \
+         another cosigner or another cluster"
     )]
     ForeignShare {
         /// The chain.

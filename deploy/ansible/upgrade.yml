@@ -1,6 +1,6 @@
 ---
-# Upgrades the cosigners of a cluster one after the other, while the others sign. Stops at the first one that the others
-# cannot do without, or that is not ready afterwards.
+# Rolling upgrade: upgrades one cosigner at a time while the others keep signing. The playbook stops if draining a
+# cosigner would leave the cluster unable to sign, or if a cosigner is not ready after its upgrade.
 #
 #   ansible-playbook --inventory hosts upgrade.yml --extra-vars package=target/package/cosigner_0.3.0-1_amd64.deb
 
@@ -15,11 +15,11 @@
         dest: /var/cache/cosigner.deb
         mode: "0644"
 
-    - name: Look which services run
+    - name: Check which services are running
       ansible.builtin.service_facts:
 
-    # One that an interrupted upgrade has left stopped has nothing to hand over.
-    - name: Let the other cosigners take over
+    # Skipped if the cosigner is already stopped, for example after an interrupted upgrade.
+    - name: Drain the cosigner
       ansible.builtin.command: runuser -u cosigner -- cosigner drain --home /var/lib/cosigner
       when: ansible_facts.services['cosigner.service'].state == 'running'
       changed_when: true
@@ -34,7 +34,7 @@
         name: cosigner
         state: started
 
-    - name: Wait until it can sign
+    - name: Wait until the cosigner is ready to sign
       ansible.builtin.uri:
         url: http://127.0.0.1:2223/readyz
       register: answer

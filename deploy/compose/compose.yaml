@@ -1,16 +1,16 @@
-# Three cosigners in containers on one machine: for a test network. Who takes over this machine has the key.
-# How to make the image and the homes: docs/install.md
+# Three cosigners in containers on one host. For testnets only: anyone who compromises this host has the key.
+# To build the image and create the home directories, see docs/install.md.
 
 x-cosigner: &cosigner
-  image: ${COSIGNER_IMAGE:?must name the image, such as cosigner:0.3.0}
+  image: ${COSIGNER_IMAGE:?set it to the image name, for example cosigner:0.3.0}
   pull_policy: never
   restart: unless-stopped
-  # Time to finish what is being signed.
+  # Allows in-flight signing requests to finish.
   stop_grace_period: 20s
   read_only: true
   cap_drop: [ALL]
   security_opt: [no-new-privileges]
-  # Keys stay in memory: no core dumps, no swap.
+  # Disable core dumps and swap so that keys in memory never reach the disk.
   ulimits: { core: 0, memlock: -1 }
   mem_limit: 512m
   memswap_limit: 512m
@@ -26,7 +26,8 @@ services:
     ports: ["127.0.0.1:2231:2223"]
     volumes:
       - { type: bind, source: ./shares/cosigner-1, target: /var/lib/cosigner, bind: { create_host_path: false } }
-      # Of the host's memory, so that a restart knows that its disk is current. tmpfiles.conf makes it.
+      # Holds the boot record in the host's memory, so that a restarted cosigner can verify that its disk was not
+      # rolled back. tmpfiles.conf creates the directory.
       - { type: bind, source: /run/cosigner-1, target: /run/cosigner, bind: { create_host_path: false } }
   cosigner-2:
     <<: *cosigner

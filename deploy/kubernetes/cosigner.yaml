@@ -1,13 +1,13 @@
-# Three cosigners, each on a machine of its own. How to make the image and load the homes: docs/install.md
+# Three cosigners, each on a separate host. To build the image and load the home directories, see docs/install.md.
 apiVersion: v1
 kind: Service
 metadata:
   name: cosigner
   labels: { app.kubernetes.io/name: cosigner }
 spec:
-  # Gives each member its name: cosigner-1.cosigner, cosigner-2.cosigner, cosigner-3.cosigner.
+  # Gives each cosigner a DNS name: cosigner-1.cosigner, cosigner-2.cosigner, cosigner-3.cosigner.
   clusterIP: None
-  # Members become ready only once they have found each other.
+  # Cosigners must be able to resolve each other before they can become ready.
   publishNotReadyAddresses: true
   selector: { app.kubernetes.io/name: cosigner }
   ports:
@@ -24,11 +24,11 @@ spec:
   ingress:
     - from: [{ podSelector: { matchLabels: { app.kubernetes.io/name: cosigner } } }]
       ports: [{ port: 2222 }]
-    # Health, status and metrics, from within the cluster.
+    # Allow health checks, status and metrics from anywhere in the Kubernetes cluster.
     - from: [{ namespaceSelector: {} }]
       ports: [{ port: 2223 }]
 ---
-# Machines are emptied one at a time, and only while the other two members are ready.
+# Evict only one cosigner at a time, and only while the other two are ready.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -46,9 +46,9 @@ spec:
   serviceName: cosigner
   replicas: 3
   ordinals: { start: 1 }
-  # New homes wait for each other: one after the other, the first would never be ready.
+  # New cosigners wait for each other. If the pods started in order, the first would never become ready.
   podManagementPolicy: Parallel
-  # RollingUpdate would also replace a member while another one is down.
+  # RollingUpdate could replace one cosigner while another is down.
   updateStrategy: { type: OnDelete }
   selector: { matchLabels: { app.kubernetes.io/name: cosigner } }
   template:
@@ -61,9 +61,9 @@ spec:
             - topologyKey: kubernetes.io/hostname
               labelSelector: { matchLabels: { app.kubernetes.io/name: cosigner } }
       automountServiceAccountToken: false
-      # Kubernetes would set variables that begin with COSIGNER_, as settings do.
+      # Service links would add COSIGNER_* environment variables, and cosigner uses that prefix for its settings.
       enableServiceLinks: false
-      # Time to finish what is being signed.
+      # Allows in-flight signing requests to finish.
       terminationGracePeriodSeconds: 20
       securityContext:
         runAsNonRoot: true
@@ -100,10 +100,12 @@ spec:
             - { name: memory, mountPath: /run }
             - { name: secrets, mountPath: /etc/cosigner, readOnly: true }
       volumes:
-        # Tells a container that starts again in the same pod that its disk is current.
+        # Holds the boot record, so that a container restarted in the same pod can verify that its disk was not
+        # rolled back.
         - name: memory
           emptyDir: { medium: Memory, sizeLimit: 4Mi }
-        # For a whole key or a PIN: cosigner.toml names them as /etc/cosigner/NAME. Shares are in the home.
+        # For a whole key or a PIN. Refer to them in cosigner.toml as /etc/cosigner/NAME. Key shares are stored in
+        # the home directory instead.
         - name: secrets
           secret: { secretName: cosigner, defaultMode: 0400, optional: true }
   volumeClaimTemplates:

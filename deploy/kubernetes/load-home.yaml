@@ -1,10 +1,11 @@
-# Gives access to the volume of cosigner-1, to put its home or a single file there: docs/install.md. Delete it afterwards.
+# Temporary pod for copying a home directory or a single file to the volume of cosigner-1 (see docs/install.md).
+# Delete the pod when you are done.
 apiVersion: v1
 kind: Pod
 metadata:
   name: load-cosigner-1
 spec:
-  # On the machine that has the volume.
+  # Run on the host where the volume is attached.
   affinity:
     podAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
@@ -17,7 +18,7 @@ spec:
     runAsUser: 65532
     runAsGroup: 65532
     fsGroup: 65532
-    # Leaves the permissions of a home that is already on the volume as they are.
+    # Preserves the permissions of a home directory that is already on the volume.
     fsGroupChangePolicy: OnRootMismatch
     seccompProfile: { type: RuntimeDefault }
   containers:

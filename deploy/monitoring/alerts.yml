@@ -1,7 +1,7 @@
-# Alerts for cosigners: docs/alerts.md says how to install them, and what to do about each.
+# Prometheus alerts for cosigner. See docs/alerts.md for how to install and respond to them.
 #
-# Each cluster is a Prometheus job of its own, whose name begins with "cosigner".
-# critical: wake somebody. warning: look at it during the day.
+# Give each cluster its own Prometheus job, with a name that starts with "cosigner".
+# critical: page someone. warning: investigate during working hours.
 
 groups:
   - name: cosigner
@@ -20,11 +20,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.chain_id }}: no vote for {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.chain_id }}: no vote signed for {{ $value | humanizeDuration }}"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervotesstopped
 
-      # Longer than the range, so that one gap, such as a restart of the validator, is no alert.
+      # `for` is longer than the range, so that a single gap, such as a node restart, does not fire.
       # With `rpc`, a vote can be both signed and missed, so the blocks alone decide. The second
       # comparison covers chains without `rpc`.
       - alert: CosignerVotesMissed
@@ -38,7 +38,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.chain_id }}: more than half of the votes are missed"
+          summary: "{{ $labels.chain_id }}: more than half of the votes are being missed"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervotesmissed
       - alert: CosignerVotesMissed
@@ -49,7 +49,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.chain_id }}: more than 5 % of the votes are missed"
+          summary: "{{ $labels.chain_id }}: more than 5% of the votes are being missed"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervotesmissed
 
@@ -58,11 +58,11 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: '{{ $labels.chain_id }}: the cosigners did not make the vote at height {{ $value | printf "%.0f" }}; find the other signer and stop it'
+          summary: '{{ $labels.chain_id }}: the cosigners have no record of the vote at height {{ $value | printf "%.0f" }}. Find the other signer and stop it'
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignerforeignvote
 
-      # Left out is what slow disks, restarts and `state raise` cause.
+      # Excludes the faults that slow disks, restarts and `state raise` can cause.
       - alert: CosignerMemberMisbehaves
         expr: |
           sum by (job, member, kind) (
@@ -71,7 +71,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: "{{ $labels.job }}: member {{ $labels.member }} misbehaves: {{ $labels.kind }}"
+          summary: "{{ $labels.job }}: cosigner {{ $labels.member }} is misbehaving: {{ $labels.kind }}"
           command: journalctl -u cosigner --since "-1 hour" --grep misbehaves
           runbook: docs/alerts.md#cosignermembermisbehaves
 
@@ -81,7 +81,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: the cosigner at {{ $labels.instance }} does not answer"
+          summary: "{{ $labels.job }}: the cosigner at {{ $labels.instance }} is not responding"
           command: systemctl status cosigner
           runbook: docs/alerts.md#cosignerdown
 
@@ -95,14 +95,14 @@ groups:
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignernotready
 
-      # While a cosigner is down, its links are, too: CosignerDown says so.
+      # Suppressed while a cosigner is down, because CosignerDown already covers that.
       - alert: CosignerLinkDown
         expr: cosigner_peer_up == 0 unless on (job) up == 0
         for: 10m
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.instance }} has no link to member {{ $labels.peer }}"
+          summary: "{{ $labels.job }}: {{ $labels.instance }} is not connected to cosigner {{ $labels.peer }}"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignerlinkdown
 
@@ -112,11 +112,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.chain_id }}: the validator at {{ $labels.addr }} has no cosigner"
+          summary: "{{ $labels.chain_id }}: the node at {{ $labels.addr }} is not connected to any cosigner"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignervalidatoraway
 
-      # A few denials are normal after a restart, and with several validators for one key.
+      # A few denials are normal after a restart, or when several nodes use one key.
       - alert: CosignerRequestsDenied
         expr: |
           sum by (job, chain_id, reason) (increase(cosigner_sign_denied_total[30m]))
@@ -126,7 +126,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.chain_id }}: more than 5 % of the requests are denied: {{ $labels.reason }}"
+          summary: "{{ $labels.chain_id }}: more than 5% of the requests are being denied: {{ $labels.reason }}"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignerrequestsdenied
 
@@ -138,7 +138,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.chain_id }}: more than 20 % of the prevotes are for no block"
+          summary: "{{ $labels.chain_id }}: more than 20% of the prevotes are nil"
           command: curl -sS http://127.0.0.1:26657/status
           runbook: docs/alerts.md#cosignervotesnil
 
@@ -151,7 +151,7 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.chain_id }}: one vote in a hundred takes longer than {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.chain_id }}: p99 signing latency is {{ $value | humanizeDuration }}"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignersigningslow
 
@@ -164,11 +164,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: one write in a hundred takes the disk of {{ $labels.instance }} longer than {{ $value | humanizeDuration }}"
+          summary: "{{ $labels.job }}: p99 disk write latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           command: cat /proc/pressure/io
           runbook: docs/alerts.md#cosignerdiskslow
 
-      # Whatever the cosigners find, and no rule above says.
+      # Any finding that the rules above do not cover.
       - alert: CosignerFinding
         expr: |
           max by (job, finding, chain_id, peer) (
@@ -179,6 +179,6 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: "{{ $labels.job }}: {{ $labels.finding }} {{ $labels.chain_id }}{{ if $labels.peer }} at member {{ $labels.peer }}{{ end }}"
+          summary: "{{ $labels.job }}: {{ $labels.finding }} {{ $labels.chain_id }}{{ if $labels.peer }} on cosigner {{ $labels.peer }}{{ end }}"
           command: sudo -u cosigner cosigner status --home /var/lib/cosigner
           runbook: docs/alerts.md#cosignerfinding

@@ -9,35 +9,35 @@ use crate::types::PublicKey;
 pub enum KeyFault {
     #[error("cannot be reached: {0}")]
     Unreachable(String),
-    #[error("has not answered for {} ms", waited.as_millis())]
+    #[error("has not responded for {} ms", waited.as_millis())]
     NoAnswer {
         /// The time since the call.
         waited: Duration,
     },
     #[error("is throttled: {0}")]
     Throttled(String),
-    #[error("refuses the credentials: {0}")]
+    #[error("has no usable credentials: {0}")]
     Credentials(String),
     /// The PIN is wrong, locked or cannot be read. It is not tried again until it changes.
-    #[error("refuses the PIN: {0}")]
+    #[error("cannot use the PIN: {0}")]
     Pin(String),
-    #[error("has no such key: {0}")]
+    #[error("cannot find the key: {0}")]
     NotFound(String),
     /// The backend has another key, which is never used.
     #[error(
-        "holds another key: its public key is {}, expected was {}", found.base64(), expected.base64()
+        "holds the wrong key: its public key is {}, expected {}", found.base64(), expected.base64()
     )]
     WrongKey { expected: PublicKey, found: PublicKey },
     #[error("holds a key that cannot be used: {0}")]
     Unfit(String),
     /// The message is too long for the backend. It is refused without a call.
-    #[error("signs at most {limit} bytes, and this is {length} (a large vote extension)")]
+    #[error("signs at most {limit} bytes, but this message has {length} (a large vote extension)")]
     TooLong {
         length: usize,
         /// The longest that it signs, in bytes.
         limit: usize,
     },
-    #[error("gave a signature that does not verify; it was not used")]
+    #[error("returned an invalid signature, which was discarded")]
     BadSignature,
     #[error("failed: {0}")]
     Other(String),

@@ -42,8 +42,8 @@ pub enum FileKeyError {
     #[error("{path}: {why}", path = path.display())]
     Content { path: PathBuf, why: String },
     #[error(
-        "{path}: holds another key: its public key is {}, expected was {}; \
-         put the chain's own key there", found.base64(), expected.base64(), path = path.display()
+        "{path}: holds the wrong key: its public key is {}, expected {}. Put the chain's key in \
+         this file", found.base64(), expected.base64(), path = path.display()
     )]
     WrongKey { path: PathBuf, expected: PublicKey, found: PublicKey },
 }
@@ -61,12 +61,13 @@ impl FileKey {
         let found = secret.algorithm();
         if found != *algorithm {
             return Err(refused(format!(
-                "holds a {found} key, but algorithm = \"{algorithm}\" is set for it (\"ed25519\" where nothing is \
-                 said): say algorithm = \"{found}\" if this is the chain's key, else put that one there"
+                "holds a {found} key, but the configuration has algorithm = \"{algorithm}\" (the \
+                 default is \"ed25519\"). If this is the chain's key, set algorithm = \"{found}\". \
+                 Otherwise put the chain's key in this file"
             )));
         }
         let public_key = checked_public_key(&secret).ok_or_else(|| {
-            let why = "the key in it makes signatures that do not verify: the file is damaged";
+            let why = "the file is damaged: its key produces invalid signatures";
             refused(why.to_owned())
         })?;
         match expected {
@@ -171,29 +172,30 @@ fn parse_bare(
         Algorithm::Ed25519 => return Ed25519Secret::parse(text, expected).map(Secret::Ed25519),
         Algorithm::Secp256k1 => (
             hex(text).or_else(|| base64(text, SCALAR)),
-            "32 bytes in hex, with 0x or without, or in base64",
+            "32 bytes in hex (with or without 0x) or base64",
             NO_SCALAR,
         ),
-        Algorithm::Secp256k1Eth => (hex(text), "32 bytes in hex, with 0x or without", NO_SCALAR),
+        Algorithm::Secp256k1Eth => (hex(text), "32 bytes in hex (with or without 0x)", NO_SCALAR),
         Algorithm::Bls12381 => (
             hex(text).or_else(|| base64(text, SCALAR)),
-            "32 bytes, big-endian, in hex, with 0x or without, or in base64",
-            "its 32 bytes are no private key of BLS12-381: the file is damaged",
+            "32 big-endian bytes in hex (with or without 0x) or base64",
+            "the file is damaged: its 32 bytes are not a valid BLS12-381 private key",
         ),
         Algorithm::MlDsa65 => (
             base64(text, PACKED_BYTES),
             "4032 bytes (FIPS 204, packed) in base64",
-            "its 4032 bytes are no ML-DSA-65 private key (FIPS 204, packed): the file is damaged",
+            "the file is damaged: its 4032 bytes are not a valid ML-DSA-65 private key (FIPS 204, \
+             packed)",
         ),
     };
     let bytes = bytes.ok_or_else(|| {
-        format!("neither a priv_validator_key.json nor a {algorithm} key: that is {form}")
+        format!("neither a priv_validator_key.json nor a raw {algorithm} key, which is {form}")
     })?;
     Secret::from_bytes(algorithm, &bytes).ok_or_else(|| damaged.to_owned())
 }
 
 /// The error for 32 bytes that are zero or not below the curve's order.
-const NO_SCALAR: &str = "its 32 bytes are no private key of secp256k1: the file is damaged";
+const NO_SCALAR: &str = "the file is damaged: its 32 bytes are not a valid secp256k1 private key";
 
 fn hex(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let text = without_space(text);

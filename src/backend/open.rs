@@ -7,8 +7,8 @@ use crate::types::PublicKey;
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
     #[error(
-        "this cosigner was built without the backend {backend}: build it with `--features {backend}`, \
-         or take a build that has it"
+        "this binary was built without the {backend} backend. Rebuild it with `--features \
+         {backend}`, or install a binary that includes the backend"
     )]
     NotBuilt {
         /// The backend, which is also the name of the cargo feature.

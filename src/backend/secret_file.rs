@@ -13,12 +13,12 @@ use crate::fs::{read_up_to, shell};
 #[derive(Debug, thiserror::Error)]
 pub enum SecretFileError {
     #[error(
-        "{path}: not found; put the {what} there, or correct the path in cosigner.toml{}",
+        "{path}: not found. Put the {what} there, or correct the path in cosigner.toml{}",
         tilde(path), path = path.display()
     )]
     Missing { path: PathBuf, what: &'static str },
     #[error(
-        "others on this machine may read or change {path} (mode {mode:04o}); {}",
+        "other users can read or modify {path} (mode {mode:04o}). To fix the permissions, {}",
         remedy(path), path = path.display()
     )]
     Loose {
@@ -27,9 +27,15 @@ pub enum SecretFileError {
         /// Its permission bits.
         mode: u32,
     },
-    #[error("{path}: not a regular file; a {what} is read from one", path = path.display())]
+    #[error(
+        "{path}: not a regular file. The {what} must be stored in a regular file",
+        path = path.display()
+    )]
     NotAFile { path: PathBuf, what: &'static str },
-    #[error("{path}: more than {limit} bytes, so it is no {what}", path = path.display())]
+    #[error(
+        "{path}: the file is too large for the {what} (more than {limit} bytes)",
+        path = path.display()
+    )]
     TooLarge {
         path: PathBuf,
         what: &'static str,
@@ -73,7 +79,7 @@ pub fn read(
 /// Explains a `~` in the path, which only a shell expands.
 fn tilde(path: &Path) -> &'static str {
     let is_there = path.iter().any(|name| name.as_encoded_bytes().starts_with(b"~"));
-    if is_there { ", where ~ is no home directory: write the whole path" } else { "" }
+    if is_there { ". A ~ is not expanded there, so use the full path" } else { "" }
 }
 
 /// Returns what to do to make a file private. Kubernetes mounts secrets in a directory whose name
@@ -150,9 +156,9 @@ mod tests {
     fn a_missing_file_says_what_to_do_and_a_pipe_is_never_waited_for() {
         let (home, path) = file("key", 0o600, b"x");
         let missing = refusal(&home.path().join("nothing"));
-        assert!(missing.contains("put the secret there"), "{missing}");
+        assert!(missing.contains("Put the secret there"), "{missing}");
         let tilde = refusal(&home.path().join("~/nothing"));
-        assert!(tilde.contains("~ is no home directory"), "{tilde}");
+        assert!(tilde.contains("~ is not expanded"), "{tilde}");
         let pipe = home.path().join("pipe");
         let made = std::process::Command::new("mkfifo").arg(&pipe).status().unwrap();
         assert!(made.success());

@@ -73,9 +73,12 @@ pub enum ToSign<'m> {
 /// Why a key cannot be used over gRPC.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotForService {
-    #[error("is the consensus key of chain {chain}: whoever may sign with it can sign two blocks")]
+    #[error(
+        "is the consensus key of chain {chain}, so any client that can sign with it could double \
+         sign"
+    )]
     Consensus { chain: ChainId },
-    #[error("is a key of {0}, and the service signs with ed25519, secp256k1 and secp256k1eth")]
+    #[error("uses {0}, but the service only supports ed25519, secp256k1 and secp256k1eth")]
     Algorithm(Algorithm),
     #[error(transparent)]
     Unfit(#[from] UnfitKey),

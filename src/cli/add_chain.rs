@@ -66,17 +66,19 @@ pub(super) fn add_to_all(
 /// `place` is a home or a member list.
 pub(super) fn has_already(place: &Path, chain: &ChainId) -> Failure {
     Failure::refused(format!(
-        "{} has chain {chain} already, with this key. If another signer has used the key meanwhile: stop that one for good, and all \
-         cosigners; on each, put the [[chain]] and [[validator]] tables back into cosigner.toml, and run `cosigner state import` with \
-         the state file of that signer, or `cosigner state raise` with a height that the chain has not reached; then start them",
+        "{} already has chain {chain} with this key. If another signer has used the key in the \
+         meantime, stop that signer permanently and stop all cosigners. On each cosigner, put the \
+         [[chain]] and [[validator]] tables back into cosigner.toml. Then run `cosigner state \
+         import` with the other signer's state file, or `cosigner state raise` with a height that \
+         the chain has not reached. Finally, start the cosigners",
         place.display()
     ))
 }
 
 pub(super) fn would_be_invalid(chain: &ChainId, why: &ConfigError) -> Failure {
     Failure::usage(format!(
-        "cosigner.toml would be invalid with chain {chain} added at its end: {why}. Nothing has been changed. Correct that first \
-         (where the file has `validator = []`, remove that line)"
+        "adding chain {chain} would make cosigner.toml invalid: {why}. Nothing was changed. Fix \
+         the file and try again. If it has the line `validator = []`, remove that line"
     ))
 }
 
@@ -88,8 +90,9 @@ fn in_all<'h>(
     for (done, change) in changes.iter().enumerate() {
         step(change).map_err(|failure| {
             Failure::failed(format!(
-                "{}: {}. Every home starts as before; this step is done in {done} of {}. Correct the cause and run \
-                 the same command again: it continues from there",
+                "{}: {}. This step was completed in {done} of {} home directories, and every \
+                 cosigner can still start. Fix the cause, then run the same command again to \
+                 continue",
                 change.home.root().display(),
                 failure.message,
                 changes.len()

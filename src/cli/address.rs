@@ -8,26 +8,27 @@ use crate::types::{ChainId, PublicKey};
 
 /// Print the validator's consensus address and public key
 ///
-/// Reads cluster.toml, or public_key in cosigner.toml if the node signs alone, so it works while the node
-/// runs. If neither has it, the key's backend is asked. Compare the address with what the chain shows.
+/// Compare the address with the one that the chain shows. The key is read from cluster.toml, or
+/// from public_key in a standalone signer's cosigner.toml, so this works while the cosigner is
+/// running. If neither file has the key, the command queries the key's backend.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner address --home /var/lib/cosigner
   cosigner address --chain-id osmosis-1 --format valcons
 
-The last line is what `simd comet show-validator` prints, for keys that the Cosmos SDK knows. With
---format, only that is printed, a line for each chain. The prefix is bech32_prefix of the chain in
-cosigner.toml, by default cosmos.")]
+For keys that the Cosmos SDK supports, the last line matches `simd comet show-validator`. With
+--format, only that value is printed, one line per chain. The prefix comes from the chain's
+bech32_prefix in cosigner.toml, and defaults to cosmos.")]
 pub(super) struct Args {
-    /// This chain only
+    /// Show only this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// The bech32 prefix, before valcons, in place of the chain's own
+    /// Use this bech32 prefix (without valcons) instead of the chain's
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     prefix: Option<Bech32Prefix>,
-    /// What is printed: the address as hex, valcons or gno (g1…), the public key as valconspub, as json of the
-    /// Cosmos SDK or of comet (CometBFT), or all
+    /// Select what to print: the address as hex, valcons or gno (g1…); the public key as
+    /// valconspub, json (Cosmos SDK) or comet (CometBFT); or all
     #[arg(
         long,
         value_name = "FORMAT",
@@ -83,8 +84,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         }
         let form = forms.one(args.format).ok_or_else(|| {
             Failure::usage(format!(
-                "chain {chain} has a {} key, which is not written in this --format; \
-                 --format all shows the forms that it has",
+                "the {} key of chain {chain} cannot be shown in this format. Use --format all to \
+                 see the available formats",
                 key.algorithm()
             ))
         })?;
@@ -174,9 +175,9 @@ pub(super) fn unknown_chain<'c>(
 ) -> Failure {
     match names(known) {
         known if known.is_empty() => no_chain(),
-        known => Failure::usage(format!(
-            "--chain-id {chain}: this home has no such chain; it has: {known}"
-        )),
+        known => {
+            Failure::usage(format!("--chain-id {chain}: unknown chain. This cosigner has: {known}"))
+        }
     }
 }
 
@@ -185,13 +186,13 @@ pub(super) fn which_chain<'c>(known: impl Iterator<Item = &'c ChainId>) -> Failu
     match names(known) {
         known if known.is_empty() => no_chain(),
         known => {
-            Failure::usage(format!("--chain-id is missing: this home has several chains: {known}"))
+            Failure::usage(format!("several chains found, so pass --chain-id with one of: {known}"))
         }
     }
 }
 
 fn no_chain() -> Failure {
-    Failure::usage("this home has no chain yet, and so no key and no watermark")
+    Failure::usage("this cosigner has no chain yet, so it has no key or watermark")
 }
 
 fn names<'c>(chains: impl Iterator<Item = &'c ChainId>) -> String {

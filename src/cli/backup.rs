@@ -24,21 +24,26 @@ use crate::types::{ChainId, PublicKey};
 /// No file of a home is this long.
 const MAX_FILE_BYTES: usize = 1 << 20;
 
-/// Write this cosigner's keys and settings to one encrypted file
+/// Back up this cosigner's keys and settings to one encrypted file
 ///
-/// Works while the cosigner is running. The file has the shares, the certificates, the settings, and key files that are inside the home.
-/// It never has the signing state, so restoring it cannot bring an old watermark back. Make one on every cosigner, and store them in
-/// different places: a threshold of them, with their passphrases, are the key.
+/// This command works while the cosigner is running. The backup contains the shares, the
+/// certificates, the settings and any key files inside the home directory. It never contains the
+/// signing state, so a restore cannot bring back a stale watermark.
 ///
-/// `cosigner status` and `cosigner doctor` warn when a reshare, a change of members or a new chain has made the backup obsolete.
+/// Back up every cosigner, and store the files in separate places. Anyone with the threshold number
+/// of backups and their passphrases has the validator key.
+///
+/// `cosigner status` and `cosigner doctor` warn when a reshare, a membership change or a new chain
+/// has made the backup obsolete.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner backup --out /var/tmp/cosigner-1.backup
 
-Exit codes: 0 written; 1 a file cannot be read or written; 2 the passphrase or the settings are invalid; 3 the file exists.")]
+Exit codes: 0 written; 1 a file cannot be read or written; 2 invalid passphrase or settings;
+3 the file already exists.")]
 pub(super) struct Args {
-    /// The new file (mode 0600)
+    /// Write the backup to this new file (permissions 0600)
     #[arg(long, value_name = "FILE")]
     out: PathBuf,
     #[command(flatten)]
@@ -57,7 +62,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let settings = home.settings(&Overrides::default())?;
     if args.out.symlink_metadata().is_ok() {
         return Err(Failure::refused(format!(
-            "--out {}: exists already; give another name",
+            "--out {}: the file already exists. Choose another name",
             args.out.display()
         )));
     }
@@ -69,13 +74,15 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     write_new(&args.out, &file).map_err(Failure::could_not("write", &args.out))?;
     if let Err(error) = record.write(home) {
         note(format_args!(
-            "warning: `cosigner status` cannot tell when this backup is obsolete: {}: {error}",
+            "warning: `cosigner status` will not notice when this backup becomes obsolete. Cannot \
+             write {}: {error}",
             BackupRecord::FILE_NAME
         ));
     }
 
     print(&format!(
-        "{}: written. Move it off this machine, and destroy earlier backups of this cosigner.\n",
+        "{}: backup written. Move it off this machine, and destroy this cosigner's earlier \
+         backups.\n",
         args.out.display()
     ))?;
     left_out.iter().try_for_each(|what| print(&format!("Not in the backup: {what}\n")))
@@ -131,7 +138,8 @@ fn check_shares(
         Some(source @ KeysSecret::File(_)) => Some(read_keys_secret(source, "")?),
         Some(_) => {
             note(format_args!(
-                "warning: the shares are encrypted, and were not checked. Keep the previous backup until you have made the next one"
+                "warning: the shares are encrypted and could not be checked. Keep the previous \
+                 backup until you have made the next one"
             ));
             return Ok(());
         }
@@ -153,7 +161,7 @@ fn other_entries(home: &Home, settings: &Settings) -> Vec<String> {
         for path in directory.read_dir().into_iter().flatten().flatten().map(|entry| entry.path()) {
             if !known.iter().any(|known| known.starts_with(&path)) {
                 others.push(format!(
-                    "{}, which is no key or certificate in the settings",
+                    "{}, which the settings do not use as a key or certificate",
                     path.display()
                 ));
             } else if !known.contains(&path) {
@@ -215,7 +223,7 @@ fn file_entry(path: &Path, name: &Path) -> Result<BackupEntry, Failure> {
     let content = File::open(path).and_then(|file| read_up_to(file, MAX_FILE_BYTES));
     let value = content.map_err(Failure::could_not("read", path))?;
     let value = value.ok_or_else(|| {
-        Failure::usage(format!("{}: longer than {MAX_FILE_BYTES} bytes", path.display()))
+        Failure::usage(format!("{}: larger than {MAX_FILE_BYTES} bytes", path.display()))
     })?;
     Ok(BackupEntry { kind: EntryKind::File, name: name.as_os_str().as_bytes().to_vec(), value })
 }
@@ -225,7 +233,7 @@ fn left_out(home: &Home, settings: &Settings) -> Vec<String> {
     let outside =
         files(home, settings).into_iter().filter(|path| name_in_home(home, path).is_none());
     let mut left_out: Vec<String> =
-        outside.map(|path| format!("{}, which is outside the home", path.display())).collect();
+        outside.map(|path| format!("{} (outside the home directory)", path.display())).collect();
 
     for source in whole_keys(settings) {
         left_out.extend(match source {
@@ -238,11 +246,9 @@ fn left_out(home: &Home, settings: &Settings) -> Vec<String> {
         });
     }
     let secret = settings.node.as_ref().and_then(|node| node.keys_secret.as_ref());
-    left_out.extend(
-        secret.map(|secret| {
-            format!("the secret of keys/ ({secret}). The backup is useless without it")
-        }),
-    );
+    left_out.extend(secret.map(|secret| {
+        format!("the secret that encrypts keys/ ({secret}). The backup is useless without it")
+    }));
 
     left_out.dedup();
     left_out

@@ -22,23 +22,36 @@ use crate::watermark::{Elsewhere, Mark, Record, highest, is_floor, peek};
 use search::{Options, check_chain};
 
 /// What to do if the running cosigner does not answer.
-const WITHOUT_REPLY: &str = "It may have approved all the same: run this again, or start the old signer only when `cosigner approve --withdraw` says so";
+const WITHOUT_REPLY: &str = "The approval may still have been recorded, so run this command \
+    again. Do not start the old signer unless `cosigner approve --withdraw` says that you may";
 
 /// How to do without a file that is refused.
-const OTHERWISE: &str =
-    "--state-height H does without the file: give a height that the chain has not reached";
+const OTHERWISE: &str = "To continue without the file, use `--state-height H` with a height that \
+    the chain has not reached";
 
-/// Tell a key that waits what its old signer has signed, so that it begins to sign
+/// Activate a staged key using the old signer's final state
 ///
-/// A key that was set up with --state-later signs nothing, and dials no validator unless it was here before or a state is lost. Stop
-/// the old signer for good, copy its state only then, and run this on one cosigner. Then run `cosigner approve` on others, until as
-/// many have approved as sign together; the rest follows by itself. It also takes back a chain that was handed over: approve that on all.
-/// If another state turns up after the chain has begun, give it to every cosigner: each raises its watermark.
+/// A key that was set up with --state-later is staged: it signs nothing until you activate it. Stop
+/// and disable the old signer first, then copy its state file and run this command on one cosigner.
+/// Run `cosigner approve` on other cosigners until the approvals reach the threshold. The remaining
+/// cosigners activate the key automatically.
 ///
-/// With --rpc, or with `rpc` in the [[chain]] of cosigner.toml, the state is compared with the chain. It is refused if a block or the
-/// open height has a later vote of this validator, or if it is older than 1000 blocks or than all that the node has kept. --state-height
-/// is refused if that height has a block, or is more than 1000 blocks ahead. An error of the RPC refuses the state, too, unless no node in
-/// cosigner.toml accepts a connection. The cosigner keeps comparing until the key is active, and a later vote withdraws its approval.
+/// With --rpc, or with `rpc` in the `[[chain]]` table of cosigner.toml, the state is checked
+/// against the chain. It is rejected if a block or the open height has a later vote from this
+/// validator. It is also rejected if it is more than 1000 blocks old, or older than the node's
+/// oldest block. --state-height is rejected if that height already has a block or is more than 1000
+/// blocks ahead.
+///
+/// An RPC error also rejects the state, unless the RPC comes from cosigner.toml and none of its
+/// nodes accepts a connection. The cosigner keeps checking until the key is active, and withdraws
+/// its approval if it finds a later vote.
+///
+/// This command also reactivates a chain that was handed over. In that case, approve on every
+/// cosigner. If you find a later state after activation, run this command with it on every cosigner
+/// to raise their watermarks.
+///
+/// A cosigner does not connect to the nodes of a staged key, unless it has served the chain before
+/// or a state has been lost.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -49,35 +62,41 @@ Examples:
   cosigner begin --state-height 21000010
   cosigner begin --from-chain --rpc http://10.0.0.2:26657
 
-`cosigner state import --help` names the files of each program. An approval ends when the node starts anew.
-Exit codes: 0 approved; 1 the cosigner is not running, or the RPC fails; 2 a file is unfit, or the cosigners refuse the state; 3 the chain's blocks contradict it,
-you said no, or other cosigners have begun below it.",
+`cosigner state import --help` lists the state files of each signer.
+An approval is lost when the cosigner restarts.
+
+Exit codes: 0 approved; 1 the cosigner is not running, or the RPC failed; 2 a file is invalid, or
+the cosigners rejected the state; 3 the chain contradicts the state, you answered no, or other
+cosigners have already activated the key from an earlier state.",
     group = clap::ArgGroup::new("state").required(true)
 )]
 pub(super) struct Args {
-    /// The chain; may be left out if the home has only one
+    /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// A state file of the old signer, copied after it has stopped, or - for standard input. Give those of all its machines at
-    /// once: the highest counts
+    /// The old signer's state file, copied after it stopped, or - for standard input. If it ran on
+    /// several machines, pass all their files in one command. The highest state is used
     #[arg(long = "state-file", value_name = "FILE", num_args = 1.., group = "state")]
     state_files: Vec<PathBuf>,
-    /// The program that wrote the files
+    /// The signer that wrote the state files
     #[arg(long, value_name = "PROGRAM", default_value = "cometbft")]
     from: Program,
-    /// Instead of a file: sign nothing at or below this height, which the chain has not reached
+    /// Instead of a state file, sign only above this height, which the chain must not have reached
+    /// yet
     #[arg(long, value_name = "H", group = "state", value_parser = height)]
     state_height: Option<Height>,
-    /// Instead of a file: wait until five new blocks in a row have no vote of this validator, and start above the open height
+    /// Instead of a state file, wait for five consecutive new blocks without a vote from this
+    /// validator, then sign above the open height
     #[arg(long, group = "state")]
     from_chain: bool,
-    /// The RPC of a node of the chain that still runs; may be repeated [default: `rpc` in cosigner.toml]
+    /// RPC URL of a running node of the chain; may be repeated [default: `rpc` in cosigner.toml]
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     rpc: Vec<RpcUrl>,
     /// Accept a --state-height that is more than 1000 blocks ahead of the chain
     #[arg(long, requires = "state_height")]
     far_ahead: bool,
-    /// Do not compare the state with the chain. Only if no RPC works, and you are sure that the state is the last one
+    /// Do not check the state against the chain. Use this only if no RPC is available and you are
+    /// sure that the state is final
     #[arg(long, conflicts_with_all = ["rpc", "from_chain"])]
     skip_chain_check: bool,
 }
@@ -104,14 +123,15 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let is_own_floor = |own: &Record| is_floor(last.hrs) && own.hrs() == Some(last.hrs);
     if !is_unreached && exported.as_ref().is_some_and(is_own_floor) {
         return Err(Failure::usage(format!(
-            "{} is not approved: {}",
+            "state {} was not approved: {}",
             last.hrs,
             NotTheLast::OwnExport
         )));
     }
     if exported.is_some() && home.cluster_toml().exists() {
         note(format_args!(
-            "this chain was handed over: approve on ALL other cosigners, also after it has begun. None follows by itself"
+            "this chain was handed over, so you must approve on ALL other cosigners, even after \
+             the key becomes active. They will not activate it automatically"
         ));
     }
     // In a script, the command itself is the operator's word.
@@ -134,8 +154,9 @@ impl Args {
         let given = floor.map(|height| Record::floor(height, now()).mark().cloned());
         highest(in_files.into_iter().chain(given)).ok_or_else(|| {
             Failure::refused(format!(
-                "this state says that the key has never signed; a node with a remote signer has such a file, too. Give that of the \
-                 signer. {OTHERWISE}"
+                "this state says that the key has never signed. It may be the unused file of a \
+                 node that has a remote signer. If so, use the remote signer's state file. \
+                 {OTHERWISE}"
             ))
         })
     }
@@ -167,7 +188,7 @@ pub(super) fn approve_proposed(
         return Ok(false);
     };
     note(format_args!(
-        "{} approved that chain {chain} begins",
+        "{} approved activating the key of chain {chain}",
         members_and_verb(&by, "has", "have")
     ));
     warn_of(&unheard);
@@ -194,18 +215,20 @@ fn approve(
 ) -> Result<Vec<MemberId>, Failure> {
     match is_floor(last.hrs) {
         true => note(format_args!(
-            "  chain {chain}: everything above height {} may be signed",
+            "  chain {chain}: signing will be allowed above height {}",
             last.hrs.height
         )),
         false => note(format_args!(
-            "  chain {chain}: everything after {} (height/round/step) may be signed",
+            "  chain {chain}: signing will be allowed after {} (height/round/step)",
             last.hrs
         )),
     }
     warn_of_ceiling(home, &chain, key);
     if !yes
         && !is_confirmed(
-            "Has the old signer signed nothing later, and does it stand still for good?",
+            "The validator can double-sign if the old signer has signed anything later, or ever \
+             starts again.\n\
+             Is the old signer stopped and disabled, with nothing signed after this point?",
         )?
     {
         return Err(Failure::refused("nothing was approved"));
@@ -213,7 +236,7 @@ fn approve(
     keep_watching(home, &chain, watched)?;
     let request = ControlRequest::Begin(BeginRequest::Approve(chain, last));
     let ControlReply::Beginning(beginning) = ask_or_say(home, &request, WITHOUT_REPLY)? else {
-        return print("the chain has begun here already\n").map(|()| Vec::new());
+        return print("the key is already active on this cosigner\n").map(|()| Vec::new());
     };
     if beginning.is_late() {
         return came_late(beginning).map(|()| Vec::new());
@@ -221,13 +244,16 @@ fn approve(
     let Beginning { chain, by, needed, unheard, .. } = beginning;
     print(&match usize::from(needed).saturating_sub(by.len()) {
         0 => format!(
-            "approved: chain {chain} begins. Start the validator's node, if it does not run\n"
+            "approved. The key of chain {chain} is being activated. Start the node if it is not \
+             running\n"
         ),
         1 => format!(
-            "approved. Chain {chain} begins when you run `cosigner approve` on one more cosigner\n"
+            "approved. To activate the key of chain {chain}, run `cosigner approve` on one more \
+             cosigner\n"
         ),
         more => format!(
-            "approved. Chain {chain} begins when you run `cosigner approve` on {more} more cosigners\n"
+            "approved. To activate the key of chain {chain}, run `cosigner approve` on {more} more \
+             cosigners\n"
         ),
     })?;
     Ok(unheard)
@@ -240,7 +266,8 @@ fn keep_watching(home: &Home, chain: &ChainId, rpc: Option<CutoverRpc>) -> Resul
     let reply = ask_node(home, &request).map_err(|why| no_reply(home, &why, WITHOUT_REPLY))?;
     if is_wanted && !matches!(reply, ControlReply::Changed { .. }) {
         note(format_args!(
-            "WARNING: the running cosigner does not keep comparing; it may be of an earlier release"
+            "WARNING: the running cosigner will not keep checking the chain for later votes. It \
+             may be running an older release"
         ));
     }
     Ok(())
@@ -261,7 +288,8 @@ fn warn_of_ceiling(home: &Home, chain: &ChainId, key: &PublicKey) {
 fn came_late(beginning: Beginning) -> Result<(), Failure> {
     let Beginning { chain, last, unheard, mut below, .. } = beginning;
     print(&format!(
-        "chain {chain} had begun below this state. This cosigner signs nothing before {} any more\n",
+        "chain {chain} was already activated from an earlier state. This cosigner no longer signs \
+         anything before {}\n",
         last.hrs
     ))?;
     below.extend(unheard);
@@ -270,8 +298,8 @@ fn came_late(beginning: Beginning) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "{} can still sign again what the old signer has: stop the validator's node, and give this state to `cosigner begin` there, \
-         too",
+        "{} can still double-sign at heights that the old signer has signed. Stop the node, then \
+         run `cosigner begin` with this state there too",
         name_members(&below)
     )))
 }
@@ -279,8 +307,9 @@ fn came_late(beginning: Beginning) -> Result<(), Failure> {
 fn warn_of(unheard: &[MemberId]) {
     if !unheard.is_empty() {
         note(format_args!(
-            "WARNING: {} not answer. If a later state was given there, this one is too low",
-            members_and_verb(unheard, "does", "do")
+            "WARNING: {} not responding. If a later state was submitted there, this state is \
+             outdated",
+            members_and_verb(unheard, "is", "are")
         ));
     }
 }
@@ -288,7 +317,7 @@ fn warn_of(unheard: &[MemberId]) {
 pub(super) fn withdraw(home: &Home) -> Result<Withdrawal, Failure> {
     match ask(home, &ControlRequest::Begin(BeginRequest::Withdraw))? {
         ControlReply::Withdrawn(withdrawal) => Ok(withdrawal),
-        other => Err(Failure::failed(format!("the node gives another answer: {other:?}"))),
+        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
     }
 }
 
@@ -297,25 +326,36 @@ pub(super) fn way_back(chain: &ChainId, way: &WayBack) -> String {
     let WayBack { begun, approving, unheard, signed } = way;
     if way.is_open() {
         return format!(
-            "chain {chain} waits on every cosigner, and none has an approval: its old signer may be started again\n"
+            "chain {chain} is staged on every cosigner, with no pending approval: its old signer \
+             may be started again\n"
         );
     }
     let mut reasons = Vec::new();
     if !begun.is_empty() {
-        reasons.push(format!("It is too late: {} begun.", members_and_verb(begun, "has", "have")));
+        reasons.push(format!(
+            "It is too late to abort: {} already activated the key.",
+            members_and_verb(begun, "has", "have")
+        ));
     } else if let Some(signed) = signed {
         let height = signed.height;
-        reasons.push(format!("The cosigners may have signed at height {height}: no signer may go on from an earlier state."));
+        reasons.push(format!(
+            "The cosigners may have signed at height {height}, so no signer may continue from an \
+             earlier state."
+        ));
     }
     if begun.is_empty() && !approving.is_empty() {
         let who = members_and_verb(approving, "has", "have");
-        reasons.push(format!("It can still begin: {who} an approval. Run this there, too."));
+        reasons.push(format!(
+            "The key can still be activated, because {who} a pending approval. Run `cosigner \
+             approve --withdraw` there too."
+        ));
     }
     if begun.is_empty() && !unheard.is_empty() {
-        let who = members_and_verb(unheard, "does", "do");
+        let who = members_and_verb(unheard, "is", "are");
         reasons.push(format!(
-            "It may have begun: {who} not answer for it. Run this again when all do. Or stop all cosigners for good, and see on each \
-             that `cosigner state show` says that the key waits."
+            "The key may already be active, because {who} not responding for this chain. Run this \
+             command again when all cosigners are online. Alternatively, stop and disable all \
+             cosigners, and check on each that `cosigner state show` reports the key as staged."
         ));
     }
     format!("chain {chain}: DO NOT START its old signer. {}\n", reasons.join(" "))

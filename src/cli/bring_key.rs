@@ -12,8 +12,9 @@ use crate::types::{ChainId, PublicKey};
 use crate::watermark::{Record, peek};
 
 /// What a member says that is not the last one.
-pub(super) const KEPT: &str = "This node keeps its shard until all members have theirs: the import on the last one makes the shares.\n\
-     It keeps it in memory: after a restart or reload, import it again.\n";
+pub(super) const KEPT: &str = "Import accepted. The shares are created after the import on the last cosigner.\n\
+     Until then, the import is held only in memory. Repeat it if this cosigner restarts or \
+     reloads.\n";
 
 /// A member whose node runs.
 pub(super) struct RunningMember<'h> {
@@ -56,16 +57,19 @@ impl<'h> RunningMember<'h> {
         let is_to_wait = key.first.is_some_and(Record::awaits_begin);
         let after_failure = match is_to_wait && !self.may_sign(key) {
             true => {
-                "Unless an earlier run has given it a state, the cosigners sign nothing with this key before `cosigner begin`; run the same command again when that is solved"
+                "The cosigners will not sign with this key before `cosigner begin`, unless an \
+                 earlier run provided its state. Fix the problem, then run the same command again"
             }
             false => {
-                "The cosigners may begin to sign with this key at any time: keep its old signer stopped, and run the same command again when that is solved"
+                "The cosigners may start signing with this key at any time, so keep the old signer \
+                 stopped. Fix the problem, then run the same command again"
             }
         };
         let made = follow(self.home, &ControlRequest::AdoptShard(shard), after_failure)?.pop();
         if made.is_some() && is_to_wait {
             note(format_args!(
-                "the key waits: stop its old signer for good when all is ready, and run `cosigner begin`"
+                "the key is staged. When you are ready for the cutover, stop the old signer \
+                 permanently and run `cosigner begin`"
             ));
         }
         Ok(made)
@@ -100,8 +104,10 @@ impl<'h> RunningMember<'h> {
         let Some(listed) = self.known.cluster.keys().get(chain) else { return Ok(()) };
         if listed.public_key != *key.public_key {
             return Err(Failure::refused(format!(
-                "the member list has another key for chain {chain}. If the validator has a new one: on one cosigner after the other, stop it, take the \
-                 chain out of cosigner.toml, and run `cosigner member drop-key {chain}`"
+                "the member list has a different key for chain {chain}. If the validator has a new \
+                 key, first remove the chain with `cosigner chain remove --chain-id {chain}`. \
+                 Then, one cosigner at a time, stop the cosigner, run `cosigner member drop-key \
+                 {chain}`, and start it again"
             )));
         }
         let recorded = peek(&self.home.watermarks(), chain, &key.public_key.id())?.record;
@@ -115,23 +121,31 @@ impl<'h> RunningMember<'h> {
             (is_later, _) => {
                 let next = match is_later {
                     true if !recorded.state().is_active() => {
-                        "it was handed over: to take it back, stop the other signer for good, and give its state to `cosigner begin`"
+                        "the key was handed over. To take it back, stop the other signer \
+                         permanently and pass its final state to `cosigner begin`"
                     }
                     true => {
-                        "it has begun here, so no other signer may use it. `cosigner state show` says where it stands"
+                        "the key is active, so no other signer may use it. Run `cosigner state \
+                         show` to see its watermark"
                     }
-                    false => "it waits: give the state of its old signer to `cosigner begin`",
+                    false => {
+                        "the key is staged. To activate it, pass the old signer's final state \
+                        to `cosigner begin`"
+                    }
                 };
                 return Err(Failure::refused(format!(
-                    "this cluster has the key of chain {chain} already, and {next}. Nothing was changed"
+                    "this cluster already has the key of chain {chain}, and {next}. Nothing was \
+                     changed"
                 )));
             }
         }
         Err(Failure::refused(format!(
-            "this cluster has the key of chain {chain} already, and another signer may have signed with it since: {}, {}. Stop that one for good, \
-             and all cosigners. On each of them run `cosigner state import --chain-id {chain}` with its state files, or `cosigner state \
-             raise` with a height that the chain has not reached, and put the [[chain]] and [[validator]] tables back into cosigner.toml \
-             if they are missing. Then start them. Nothing was changed",
+            "this cluster already has the key of chain {chain}, and another signer may have used \
+             it since (provided: {}; recorded: {}). Nothing was changed. Stop the other signer \
+             permanently and stop all cosigners. On each cosigner, run `cosigner state import \
+             --chain-id {chain}` with the other signer's state files, or `cosigner state raise` \
+             with a height that the chain has not reached. Put the [[chain]] and [[validator]] \
+             tables back into cosigner.toml if they are missing. Then start the cosigners",
             words(key.first.and_then(Record::hrs)),
             words(recorded.hrs()),
         )))

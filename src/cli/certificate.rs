@@ -16,11 +16,16 @@ use crate::node::{CertificateChange, ControlRequest, Reload};
 use crate::protocol::Identity;
 use crate::types::{CertificatePin, MemberId, name_members};
 
-/// The certificates by which cosigners recognise each other, and how to renew them
+/// Show or manually rotate the certificates that identify the cosigners
 ///
-/// A member gets a new certificate and key without a stop, in three steps: `renew` on the member, `accept` on each
-/// other one, and `use` on the member. Each step can be repeated, and until `use` all can
-/// be taken back with `cancel`. Shares, watermarks and cluster.toml stay as they are.
+/// To rotate a certificate, run `cosigner propose --certificate` on its cosigner and `cosigner
+/// approve` on the others.
+///
+/// The advanced commands are for cases where `propose` cannot be used, because a cosigner is
+/// offline or is running an older release. Run `renew` on the cosigner, `accept` on each of the
+/// others, and then `use` on the cosigner. Each step can be repeated, and `cancel` aborts the
+/// rotation before `use`. Signing continues, and shares, watermarks and cluster.toml are not
+/// changed.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Example:\n  cosigner certificate show --home /var/lib/cosigner")]
 pub(super) enum CertificateCommand {
@@ -31,73 +36,92 @@ pub(super) enum CertificateCommand {
     Cancel(CancelArgs),
 }
 
-/// Show the certificates of all members, as this one accepts them
+/// Show the certificate fingerprints that this cosigner accepts
 ///
-/// Works while the node runs.
+/// Works while the cosigner is running.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  cosigner certificate show --home /var/lib/cosigner")]
 pub(super) struct ShowArgs {
-    /// Also show those that each member had before
+    /// Also show each cosigner's previous certificates
     #[arg(long)]
     former: bool,
 }
 
-/// Make the next certificate of this member
+/// Create this cosigner's next certificate
 ///
-/// It is not used yet. Prints what to run on the other members. Run again, it prints the same certificate. Works
-/// while the node runs.
+/// Prefer `cosigner propose --certificate`. Use this command only if another cosigner is offline or
+/// is running an older release.
+///
+/// Prints the command to run on the other cosigners. The certificate is not used until you run
+/// `cosigner certificate use`. Running this command again prints the same certificate. Works while
+/// the cosigner is running.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  cosigner certificate renew --home /var/lib/cosigner")]
 pub(super) struct RenewArgs {}
 
-/// Accept the next certificate of another member, too
+/// Accept another cosigner's next certificate
 ///
-/// Run it on each other member, with the certificate that `renew` has printed: bring it there yourself, because
-/// whoever has the old key could send another one. As soon as the member uses the new certificate, the old one is
-/// refused. Works while the node runs, without a restart.
+/// Prefer `cosigner propose --certificate` and `cosigner approve`. Use this command only to
+/// continue after `cosigner certificate renew` or `cosigner member replace`, or on a cosigner that
+/// has missed a certificate change.
+///
+/// Run it on each of the other cosigners, with the fingerprint that `renew` printed. Copy the
+/// fingerprint yourself, because an attacker with the old key could send a different one. The old
+/// certificate is rejected as soon as the cosigner uses the new one. Works while the cosigner is
+/// running, without a restart.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner certificate accept 2 sha256:7d2c…")]
 pub(super) struct AcceptArgs {
-    /// The number of the renewed member
+    /// Member ID of the cosigner whose certificate is being rotated
     #[arg(value_name = "ID", value_parser = member)]
     member: MemberId,
-    /// Its next certificate
+    /// Fingerprint of its next certificate
     #[arg(value_name = "CERTIFICATE")]
     certificate: CertificatePin,
 }
 
-/// Use the next certificate of this member
+/// Switch this cosigner to its next certificate
 ///
-/// First asks all other members whether they accept it. A node that runs then starts anew with it, as after `cosigner reload`.
+/// Prefer `cosigner propose --certificate`. Use this command only to finish a rotation that was
+/// started with `cosigner certificate renew`.
+///
+/// First checks that all other cosigners accept the certificate. A running cosigner then restarts
+/// with it, as after `cosigner reload`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner certificate use --home /var/lib/cosigner
-  cosigner certificate use --without 3    while member 3 is down; run `accept` there before it starts again")]
+  cosigner certificate use --without 3    if cosigner 3 is offline
+
+Run `cosigner certificate accept` on a skipped cosigner before you start it again.")]
 pub(super) struct UseArgs {
-    /// A member that need not accept the certificate now; may be repeated
+    /// Do not require this member ID to accept the certificate yet; may be repeated
     #[arg(long, value_name = "ID", value_parser = member)]
     without: Vec<MemberId>,
 }
 
-/// Take a renewal back that has not come to `use`
+/// Cancel a manual certificate rotation before `use`
 ///
-/// Run it on the member, and on each other one that accepts the next certificate.
+/// Use this command only for a rotation that was started with `cosigner certificate renew`. Run it
+/// on that cosigner, and on every cosigner that has accepted the next certificate.
+///
+/// Prefer `cosigner propose --certificate` for rotations. `cosigner approve --withdraw` withdraws
+/// such a proposal.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  cosigner certificate cancel      on the member
-  cosigner certificate cancel 2    on the others, if it is member 2")]
+  cosigner certificate cancel      on cosigner 2, whose certificate was being rotated
+  cosigner certificate cancel 2    on the other cosigners")]
 pub(super) struct CancelArgs {
-    /// The number of the member; default: this one
+    /// Member ID of the cosigner whose rotation to cancel [default: this cosigner]
     #[arg(value_name = "ID", value_parser = member)]
     member: Option<MemberId>,
 }
 
 pub(super) fn run(home: &Home, command: &CertificateCommand) -> Result<(), Failure> {
-    let alone = || Failure::usage("this node signs alone: it shows no certificate to other nodes");
+    let alone = || Failure::usage("this is a standalone signer, so it has no certificate");
     let known = known_members(home)?.ok_or_else(alone)?;
     if !matches!(command, CertificateCommand::Show(_)) {
         home.check_writer().map_err(Failure::refused)?;
@@ -109,19 +133,19 @@ pub(super) fn run(home: &Home, command: &CertificateCommand) -> Result<(), Failu
             let (member, certificate) = (args.member, args.certificate);
             if member == known.me {
                 return Err(Failure::usage(format!(
-                    "this is member {member} itself: run this on the other members"
+                    "this is cosigner {member}. Run this command on the other cosigners"
                 )));
             }
             let accept = CertificateChange::Accept { member, certificate };
             change(home, &accept)?;
-            format!("accepts {certificate} as member {member}, too\n")
+            format!("now also accepting {certificate} for cosigner {member}\n")
         }
         CertificateCommand::Use(args) => use_next(home, &known, &args.without)?,
         CertificateCommand::Cancel(args) => match args.member.filter(|it| *it != known.me) {
             Some(member) => match change(home, &CertificateChange::Cancel { member })? {
-                true => format!("accepts only the present certificate of member {member}\n"),
+                true => format!("accepting only the current certificate of cosigner {member}\n"),
                 false => {
-                    format!("member {member} has no next certificate here; nothing was changed\n")
+                    format!("no next certificate for cosigner {member} here. Nothing was changed\n")
                 }
             },
             None => cancel_own(home)?,
@@ -169,7 +193,7 @@ fn renew(home: &Home, known: &KnownMembers) -> Result<String, Failure> {
     let (me, pin) = (known.me, next_or_new(home)?.pin());
     let others = known.cluster.members().keys().filter(|member| **member != me);
     Ok(format!(
-        "The next certificate of member {me}: {pin}\n\
+        "The next certificate of cosigner {me}: {pin}\n\
          On {}, run:\n  cosigner certificate accept {me} {pin}\n\
          Then run here:\n  cosigner certificate use\n",
         name_members(others)
@@ -180,8 +204,9 @@ fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<S
     let KnownMembers { me, cluster, certificates } = known;
     let Some(next) = next(home)? else {
         return Err(Failure::usage(
-            "there is no next certificate: `cosigner certificate renew` makes one. If `use` has run already, at most \
-             `cosigner reload` is left",
+            "this cosigner has no next certificate. Create one with `cosigner certificate renew`. \
+             If you have already run `cosigner certificate use`, run `cosigner reload` in case \
+             the switch has not been applied yet",
         ));
     };
     let pin = next.pin();
@@ -190,26 +215,27 @@ fn use_next(home: &Home, known: &KnownMembers, without: &[MemberId]) -> Result<S
     let refusing = refusing_members(cluster, *me, &next, certificates).map_err(Failure::failed)?;
     let refusing = refusing.into_iter().filter(|(member, _)| !without.contains(member));
     let refusing: Vec<String> =
-        refusing.map(|(member, why)| format!("member {member}: {why}")).collect();
+        refusing.map(|(member, why)| format!("cosigner {member}: {why}")).collect();
     if !refusing.is_empty() {
         return Err(Failure::failed(format!(
-            "not every other member accepts {pin} yet: {}. Run `cosigner certificate accept {me} {pin}` there, then this \
-             again; for a member that is down, see --without. Nothing was changed",
+            "some cosigners do not accept {pin} yet: {}. Run `cosigner certificate accept {me} \
+             {pin}` there, then run this command again. To skip an offline cosigner, use \
+             `--without ID`. Nothing was changed",
             refusing.join("; ")
         )));
     }
     let path = home.certificate_key();
     use_next_certificate(home).map_err(Failure::could_not("write", &path))?;
     let when = match home.lock().map(drop).map_err(|_| reload(home, Reload::Asked)) {
-        Ok(()) => format!("This member uses {pin} from its next start on"),
-        Err(Ok(_)) => format!("This member uses {pin} now"),
+        Ok(()) => format!("This cosigner will use {pin} from its next start"),
+        Err(Ok(_)) => format!("This cosigner is now using {pin}"),
         Err(Err(Failure { message, .. })) => {
             crate::cli::note(format_args!("{}", super::shown(&message)));
-            format!("This member uses {pin} as soon as it has started anew")
+            format!("This cosigner will use {pin} once it has restarted")
         }
     };
     Ok(format!(
-        "{when}. From then on the others refuse the former certificate.\nBack up {}.\n",
+        "{when}. From then on, the other cosigners reject the previous certificate.\nBack up {}.\n",
         path.display()
     ))
 }
@@ -218,8 +244,8 @@ fn cancel_own(home: &Home) -> Result<String, Failure> {
     let path = home.next_certificate_key();
     let removed = remove_secret(&path).map_err(Failure::could_not("delete", &path))?;
     Ok(match removed {
-        true => "the next certificate of this member is deleted\n".to_owned(),
-        false => "this member has no next certificate; nothing was changed\n".to_owned(),
+        true => "deleted this cosigner's next certificate\n".to_owned(),
+        false => "this cosigner has no next certificate. Nothing was changed\n".to_owned(),
     })
 }
 

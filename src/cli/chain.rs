@@ -14,8 +14,11 @@ use crate::home::Home;
 
 /// List, pause, resume, export or remove chains while the cosigners are running
 ///
-/// Run a command on one cosigner. In a cluster, it takes effect on all cosigners once a threshold of operators have approved it: run
-/// `cosigner approve` on the others within 10 minutes. A script runs the same command on each instead. Other chains keep signing.
+/// Run a command on one cosigner, then run `cosigner approve` on the others within 10 minutes. The
+/// command takes effect on all cosigners once the approvals reach the threshold. A standalone
+/// signer needs no further approval. Other chains keep signing.
+///
+/// In a script, run the same command on each cosigner instead of `cosigner approve`.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Examples:
@@ -35,7 +38,7 @@ This is the same command as `cosigner resume`.")]
     Remove(remove::Args),
 }
 
-/// Show one row for each chain, those with problems first
+/// List the chains, with problems first
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  cosigner chain list")]
 pub(super) struct ListArgs {
@@ -60,7 +63,7 @@ fn list(home: &Home, args: &ListArgs) -> Result<(), Failure> {
     let status = Running::of(home, &args.running)?.status()?;
     if status.overview.len() < status.chains.len() {
         return Err(Failure::failed(
-            "the running cosigner is of an earlier release; use `cosigner status`",
+            "this cosigner is running an older release. Use `cosigner status` instead",
         ));
     }
 

@@ -11,7 +11,7 @@ use crate::node::{ChangeRequest, ControlReply, ControlRequest};
 
 fn members(home: &Home) -> Result<KnownMembers, Failure> {
     known_members(home)?
-        .ok_or_else(|| Failure::usage("this node signs alone: it has no other members"))
+        .ok_or_else(|| Failure::usage("this is a standalone signer, so it has no member list"))
 }
 
 /// Asks the running node.

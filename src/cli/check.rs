@@ -21,23 +21,24 @@ use crate::service::{Identity, KeyFacts};
 use crate::types::ChainId;
 use crate::watermark::{KeyState, Record, peek};
 
-/// Check whether this home is fit to start
+/// Check whether the cosigner is ready to start
 ///
-/// Checks everything that `start` needs, except connections to validators and cosigners: file modes, the
-/// lock, cosigner.toml, cluster.toml, keys, state, watermarks, listening addresses, the identity for noise://
-/// validators, and whether a whole key can sign now. Signs nothing.
+/// Checks everything that `cosigner start` needs, except the connections to nodes and other
+/// cosigners. That covers file permissions, the lock, cosigner.toml, cluster.toml, keys, state,
+/// watermarks, listen addresses, the noise:// identity, and whether each whole key is usable.
+/// Nothing is signed.
 ///
-/// While a node runs with this home, only cosigner.toml, cluster.toml and the file modes are checked, for the next
-/// start.
+/// While the cosigner is running, only cosigner.toml, cluster.toml and the file permissions are
+/// checked, for the next start.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner config check --home shares/cosigner-1
   cosigner config check --validator tcp://10.0.0.1:26659
 
-Exit codes: 0 fit to start; 1 fit to start, but the backend of a whole key cannot be reached now, and
-until then the key signs nothing; 2 an error in the configuration, or a wrong PIN; 3 starting would be
-unsafe, or the key is not the chain's.")]
+Exit codes: 0 ready to start; 1 ready to start, but a whole key cannot sign until its backend is
+reachable; 2 invalid configuration or wrong PIN; 3 starting would be unsafe, or the key does not
+match the chain's key.")]
 pub(super) struct Args {
     #[command(flatten)]
     overrides: OverrideArgs,
@@ -80,15 +81,14 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
 fn warn_of_doubts(settings: &Settings) {
     let doubts = settings.validators.iter().filter_map(|validator| {
-        Some(format!("the validator address {} {}", validator.address, validator.address.doubt()?))
+        Some(format!("the node address {} {}", validator.address, validator.address.doubt()?))
     });
     let expiry = service_expiry(settings).map(|what| format!("{what}: {REPLACE_CERTIFICATE}"));
     let networks = network::setting_warnings(&settings.chains);
     super::warn(&doubts.chain(expiry).chain(networks).collect::<Vec<_>>());
 }
 
-pub(super) const REPLACE_CERTIFICATE: &str =
-    "replace the file of tls_cert, and run `cosigner reload`";
+pub(super) const REPLACE_CERTIFICATE: &str = "replace the tls_cert file and run `cosigner reload`";
 
 /// What is to be said of the age of the certificate of `[service]`.
 pub(super) fn service_expiry(settings: &Settings) -> Option<String> {
@@ -99,9 +99,10 @@ pub(super) fn service_expiry(settings: &Settings) -> Option<String> {
 /// What can be said while a node runs with this home.
 fn summary_beside_node(home: &Home) -> String {
     format!(
-        "The files in {home} are fit for the next start: cosigner.toml, cluster.toml and the modes were checked.\n\
-         A node runs with this home. It goes on with the settings that it was started with until `cosigner reload`, and its \
-         keys, state and addresses were not looked at.\n",
+        "{home} is ready for the next start: cosigner.toml, cluster.toml and the permissions were \
+         checked.\n\
+         The cosigner is running, so its keys, state and listen addresses were not checked.\n\
+         It keeps its current settings until you run `cosigner reload`.\n",
         home = home.root().display()
     )
 }
@@ -150,8 +151,8 @@ fn ask_keys(loaded: &mut Loaded) -> KeyFaults {
 /// Whether a key can sign now.
 fn reached(faults: &KeyFaults, whose: &Whose) -> String {
     match faults.get(whose) {
-        None => "can be used".to_owned(),
-        Some((_, fault)) => format!("cannot be used now ({})", fault.word()),
+        None => "is usable".to_owned(),
+        Some((_, fault)) => format!("is currently unusable ({})", fault.word()),
     }
 }
 
@@ -172,23 +173,23 @@ fn try_listen(what: &'static str, address: SocketAddr) -> Result<(), Failure> {
 fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
     let settings = &loaded.settings;
     let ops = settings.ops_listen.map_or_else(|| "off".to_owned(), |ops| format!("on {ops}"));
-    let but = if faults.is_empty() { "" } else { ", but a key cannot be used now" };
-    let mut text = format!("{} is fit to start{but}.\n", loaded.home.root().display());
+    let but = if faults.is_empty() { "" } else { ", but a key is currently unusable" };
+    let mut text = format!("{} is ready to start{but}.\n", loaded.home.root().display());
     // Writing to a String does not fail.
     let _ = match &loaded.membership {
         Some(it) => writeln!(
             text,
-            "cosigner {} of {}, listens on {}, health, status and metrics {ops}",
+            "cosigner {} of {}, listen address {}; health, status and metrics {ops}",
             it.me,
             it.cluster.members().len(),
             it.listen,
         ),
-        None => writeln!(text, "signs alone, health, status and metrics {ops}"),
+        None => writeln!(text, "standalone signer; health, status and metrics {ops}"),
     };
     if let Some(Membership { cluster, me, .. }) = &loaded.membership {
         for member in cluster.members().values() {
-            let this = if member.id == *me { " (this one)" } else { "" };
-            let _ = writeln!(text, "member {} at {}{this}", member.id, member.address);
+            let this = if member.id == *me { " (this cosigner)" } else { "" };
+            let _ = writeln!(text, "cosigner {} at {}{this}", member.id, member.address);
         }
     }
     for (chain, opened) in &loaded.chains {
@@ -213,25 +214,26 @@ fn summary(loaded: &Loaded, faults: &KeyFaults) -> String {
         if dialect.version == Version::V2 && !dialect.non_rp_extensions {
             let _ = writeln!(
                 text,
-                "  non_rp_extensions is off: if this chain has vote extensions, its node stops at its first precommit"
+                "  non_rp_extensions is off. If this chain uses vote extensions, its node will \
+                 stop at the first precommit"
             );
         }
     }
     summary_of_unserved(loaded, &mut text);
     if let Some(identity) = loaded.noise_identity.as_ref().filter(|_| settings.uses_noise()) {
-        let _ = writeln!(text, "noise:// as {}", identity.peer_id());
+        let _ = writeln!(text, "noise:// peer ID {}", identity.peer_id());
     }
     if let Some(service) = &loaded.service {
         summary_of_service(service, faults, &mut text);
     }
     for validator in &settings.validators {
-        let _ = writeln!(text, "validator {} of chain {}", validator.address, validator.chain);
+        let _ = writeln!(text, "node {} for chain {}", validator.address, validator.chain);
     }
     text.push_str(match (&loaded.membership, settings.chains.is_empty()) {
-        (Some(_), true) => "no key: this node signs nothing until it gets one\n",
+        (Some(_), true) => "no key: this cosigner signs nothing until you add one\n",
         _ if !settings.validators.is_empty() => "",
-        (Some(_), false) => "no validator: this node helps the others sign\n",
-        (None, false) => "no validator: this node gets no requests to sign\n",
+        (Some(_), false) => "no [[validator]]: this cosigner only helps the other cosigners sign\n",
+        (None, false) => "no [[validator]]: this signer will receive no signing requests\n",
         (None, true) => "",
     });
     text
@@ -242,12 +244,13 @@ fn summary_of_unserved(loaded: &Loaded, text: &mut String) {
     for (chain, key) in listed.filter(|(chain, _)| !loaded.chains.contains_key(*chain)) {
         let _ = writeln!(
             text,
-            "chain {chain}: not served by this node, there is no [[chain]] for it in cosigner.toml"
+            "chain {chain}: not served by this cosigner, because cosigner.toml has no [[chain]] \
+             table for it"
         );
         let stored = peek(&loaded.home.watermarks(), chain, &key.public_key.id());
         if stored.is_ok_and(|it| it.record.state().is_active()) {
             text.push_str(
-                "  NOT handed over yet: start this node before another signer uses the key\n",
+                "  NOT handed over yet: start this cosigner before another signer uses the key\n",
             );
         }
     }
@@ -271,12 +274,12 @@ fn watermark(loaded: &LoadedWatermark) -> String {
     let (record, damage) = match loaded {
         LoadedWatermark::Whole(file) => (Some(file.record()), ""),
         LoadedWatermark::Damaged { best, .. } => {
-            (best.as_ref(), " (damaged: a start asks the others)")
+            (best.as_ref(), " (damaged: state recovery runs at the next start)")
         }
-        LoadedWatermark::Absent => (None, " (lost: a start asks the others)"),
+        LoadedWatermark::Absent => (None, " (lost: state recovery runs at the next start)"),
     };
     if record.is_some_and(Record::awaits_begin) {
-        return format!("to be given by `cosigner begin`{damage}");
+        return format!("staged, waiting for `cosigner begin`{damage}");
     }
     let limit = match record.map(Record::state) {
         None | Some(KeyState::Active) => String::new(),

@@ -4,9 +4,9 @@ use clap_complete::Shell;
 
 use super::Failure;
 
-/// Print the completions for a shell
+/// Print a shell completion script
 ///
-/// The shell then completes commands and flags with the tab key.
+/// Install the script to complete commands and flags with the Tab key.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -14,7 +14,7 @@ Examples:
   cosigner completions zsh > /usr/share/zsh/site-functions/_cosigner
   cosigner completions fish > ~/.config/fish/completions/cosigner.fish")]
 pub(super) struct Args {
-    /// bash, zsh, fish, elvish or powershell
+    /// Select the shell: bash, zsh, fish, elvish or powershell
     #[arg(value_name = "SHELL", hide_possible_values = true)]
     shell: Shell,
 }

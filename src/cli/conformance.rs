@@ -9,30 +9,37 @@ use super::{Failure, note, print};
 use crate::conformance::{self, CHAIN_PREFIX, Plan, Report, Verdict};
 use crate::types::ChainId;
 
-/// Test any signer: play a validator's node, and ask for what must be signed and what must not
+/// Test any remote signer by acting as its node
 ///
-/// It asks for votes in conflict. Use a throwaway key, never that of a validator. Give the signer the chain id cosigner-conformance-1 and a
-/// state in which nothing is signed, let it dial --listen, and run this. A signer with another key than --key is asked for nothing but its
-/// public key, and the run ends unless a first prevote is signed for that chain id. Heights stay below 1000.
+/// Sends requests that the signer must sign and requests that it must refuse, including conflicting
+/// votes. Use a throwaway key, never a real validator's key.
+///
+/// Configure the signer with the chain ID cosigner-conformance-1 and an empty state, point it at
+/// the --listen address, and run this command. If the signer's key does not match --key, only its
+/// public key is requested. The run also stops unless the signer signs a first prevote for that
+/// chain ID. All heights are below 1000.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner conformance --listen tcp://127.0.0.1:36659 --key 5F0A91C2D3B4A5968778695A4B3C2D1E0F102132
   cosigner conformance --listen unix:///tmp/test.sock --key \"$ADDRESS\" --restart 'systemctl restart my-signer' --json
 
-Exit codes: 0 all passed; 1 a rule is broken, or no signer came; 2 bad usage; 3 another key, or the first prevote is not signed; 4 none is
-broken, but some were not asked.")]
+Exit codes: 0 all rules passed; 1 a rule failed, or no signer connected; 2 bad usage; 3 the key
+does not match, or the first prevote was not signed; 4 no rule failed, but some were not tested.")]
 pub(super) struct Args {
-    /// Where the signer dials: tcp://HOST:PORT or unix://PATH. Twice, for a signer that serves two nodes
+    /// Listen for the signer on tcp://HOST:PORT or unix://PATH. Pass it twice for a signer that
+    /// serves two nodes
     #[arg(long, value_name = "ADDRESS", required = true, value_parser = listen)]
     listen: Vec<String>,
-    /// The address of the throwaway key: 40 hexadecimal digits, as in priv_validator_key.json, or bech32
+    /// Expect the throwaway key with this address: 40 hexadecimal digits, as in
+    /// priv_validator_key.json, or bech32
     #[arg(long, value_name = "ADDRESS", value_parser = key_address)]
     key: [u8; 20],
-    /// The chain id is cosigner-conformance- and this
+    /// Use the chain ID cosigner-conformance-SUFFIX
     #[arg(long, value_name = "SUFFIX", default_value = "1", value_parser = chain)]
     suffix: ChainId,
-    /// A shell command that kills the signer, starts it again, and returns. Without it, you are asked to, on a terminal
+    /// Run this shell command to kill and restart the signer; the command must then return. Without
+    /// it, you are prompted to restart the signer if you are on a terminal
     #[arg(long, value_name = "COMMAND")]
     restart: Option<String>,
     /// Print JSON instead of the table
@@ -43,10 +50,10 @@ pub(super) struct Args {
 fn listen(text: &str) -> Result<String, String> {
     match text.split_once("://") {
         Some(("unix", path)) if Path::new(path).symlink_metadata().is_ok() => {
-            Err("that path exists. If no node listens there, remove it".to_owned())
+            Err("the path already exists. Remove it if no node is listening on it".to_owned())
         }
         Some(("tcp" | "unix", rest)) if !rest.is_empty() => Ok(text.to_owned()),
-        _ => Err("write tcp://HOST:PORT or unix://PATH".to_owned()),
+        _ => Err("expected tcp://HOST:PORT or unix://PATH".to_owned()),
     }
 }
 
@@ -55,7 +62,7 @@ fn key_address(text: &str) -> Result<[u8; 20], &'static str> {
         hex::decode(text).ok().or_else(|| bech32::decode(text).ok().map(|(_, bytes)| bytes));
     bytes
         .and_then(|bytes| bytes.try_into().ok())
-        .ok_or("that is no address: take `address` of priv_validator_key.json")
+        .ok_or("not a valid address. Use the `address` field of priv_validator_key.json")
 }
 
 fn chain(suffix: &str) -> Result<ChainId, String> {
@@ -64,7 +71,7 @@ fn chain(suffix: &str) -> Result<ChainId, String> {
 
 pub(super) fn run(args: &Args) -> Result<(), Failure> {
     if args.listen.len() > 2 {
-        return Err(Failure::usage("give --listen once or twice"));
+        return Err(Failure::usage("--listen can be given at most twice"));
     }
     let restart = || args.restart.as_deref().map_or_else(restart_by_hand, restart_by);
     let can_restart = args.restart.is_some() || io::stdin().is_terminal();
@@ -95,11 +102,11 @@ fn exit(report: &Report) -> Result<(), Failure> {
     };
     match (names(Verdict::Failed), names(Verdict::NotAsked)) {
         (failed, _) if report.was_refused => Err(Failure::refused(format!(
-            "the run has ended at the rule {failed}: this may be a signer in use"
+            "the run was aborted at rule {failed}, because this may be a production signer"
         ))),
         (failed, _) if !failed.is_empty() => Err(Failure::failed(format!("failed: {failed}"))),
         (_, left) if !left.is_empty() => {
-            Err(Failure::new(Exit::NotAsked, format!("nothing has failed, but not asked: {left}")))
+            Err(Failure::new(Exit::NotAsked, format!("no rule failed; not tested: {left}")))
         }
         _ => Ok(()),
     }
@@ -114,17 +121,17 @@ fn restart_by(command: &str) -> Result<(), String> {
         .status()
     {
         Ok(status) if status.success() => Ok(()),
-        Ok(status) => Err(format!("--restart has ended with {status}")),
-        Err(why) => Err(format!("--restart cannot be run: {why}")),
+        Ok(status) => Err(format!("the --restart command failed with {status}")),
+        Err(why) => Err(format!("could not run the --restart command: {why}")),
     }
 }
 
 fn restart_by_hand() -> Result<(), String> {
     note(format_args!(
-        "Kill the signer (-9), start it again, and press Enter. Ctrl-D leaves this out."
+        "Kill the signer with `kill -9`, restart it, and press Enter. Press Ctrl-D to skip."
     ));
     match io::stdin().read_line(&mut String::new()) {
         Ok(1..) => Ok(()),
-        _ => Err("it was left out".to_owned()),
+        _ => Err("the restart was skipped".to_owned()),
     }
 }

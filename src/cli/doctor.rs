@@ -33,14 +33,17 @@ const NETWORK: &str = "network";
 const PORTS: &str = "ports";
 const STATUS: &str = "status";
 
-/// Look for what is unfit about this machine, this home and its cluster
+/// Check the host, configuration and cluster for problems
 ///
-/// Run it before go-live, and whenever something is odd. Beside a running node it asks that node for what only
-/// the node knows. Checks the home as config check does, other members and their certificates, clocks, versions,
-/// what a synchronous write takes, file system and free space, swap, core dumps, the node's signer port
-/// of a staged key, and with --rpc the watermark against the chain. Says what to do about each finding, problems first.
+/// Run it before going live and whenever something looks wrong. It lists problems first, and says
+/// how to fix each finding. If the cosigner is running, its status is included.
 ///
-/// Signs nothing, and writes nothing but a small file in state/ that it removes.
+/// Checks the home directory (like `cosigner config check`), the other cosigners and their
+/// certificates, clocks, versions, disk write latency, file system, free space, swap and core
+/// dumps. For a staged key, it checks the node's signer port. With an RPC, it compares the
+/// watermark with the chain.
+///
+/// It signs nothing, and writes only a small temporary file in state/.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -48,10 +51,14 @@ Examples:
   cosigner doctor --rpc http://10.0.0.1:26657
   cosigner doctor --json
 
-Exit codes: 0 no problems, perhaps warnings; 1 problems; 2 bad usage or configuration; 3 start would refuse for
-safety.")]
+Exit codes:
+  0  no problems (there may be warnings)
+  1  problems were found
+  2  invalid usage or configuration
+  3  the cosigner would refuse to start, for safety")]
 pub(super) struct Args {
-    /// RPC of a CometBFT node, whose chain the watermark is compared with; may be repeated [default: those in cosigner.toml]
+    /// Compare the watermark with the chain at this CometBFT RPC (repeatable) [default: `rpc` in
+    /// cosigner.toml]
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     rpc: Vec<RpcUrl>,
     /// Print the findings as JSON
@@ -107,8 +114,17 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             .iter()
             .filter(|it| it.rpc.is_none() && it.chain_check != ChainCheck::Off);
         report.findings.extend(unprotected.map(|chain| {
-            let text = format!("chain {} has no `rpc`, so this cosigner does not look for another signer of its key", chain.id);
-            Finding::warning(CHAIN, text, "set `rpc` in its [[chain]] on every cosigner: docs/chain-check.md")
+            let text = format!(
+                "chain {} has no `rpc`, so this cosigner cannot detect another \
+                                signer that uses the same key",
+                chain.id
+            );
+            Finding::warning(
+                CHAIN,
+                text,
+                "set `rpc` in the [[chain]] section on every cosigner. \
+                See docs/chain-check.md",
+            )
         }));
         let staged = staged_chains(home);
         report.findings.extend(reach_nodes(
@@ -144,7 +160,7 @@ impl Report {
         if failure.exit as u8 > self.exit as u8 {
             self.exit = failure.exit;
         }
-        let remedy = "do what this says, then run `cosigner doctor` again";
+        let remedy = "fix this, then run `cosigner doctor` again";
         self.findings.push(Finding::problem(check, failure.message, remedy));
     }
 
@@ -153,17 +169,21 @@ impl Report {
         let Loaded { home, settings, membership, mut chains, service, lock, .. } = loaded;
         // A running cosigner reports this itself.
         self.findings.extend(changes_since_backup(&home).map(|changes| {
-            let remedy = "run `cosigner backup --out FILE`, and destroy the earlier backups";
+            let remedy = "run `cosigner backup --out FILE`, then destroy the older backups";
             Finding::warning(HOME, format!("the last backup is obsolete: {changes}"), remedy)
         }));
-        let text = "cosigner.toml, cluster.toml, modes, keys and state are fit to start";
+        let text = "cosigner.toml, cluster.toml, permissions, keys and state are valid";
         self.findings.push(Finding::ok(HOME, text));
         for (chain, opened) in &mut chains {
             if !matches!(opened.watermark, LoadedWatermark::Whole(_)) {
                 self.findings.push(Finding::warning(
                     HOME,
-                    format!("chain {chain}: the watermark is damaged or lost, so a start asks the others for it"),
-                    "start this node only while enough of the others are up: docs/restarts.md",
+                    format!(
+                        "chain {chain}: the watermark is damaged or missing, and will be \
+                             recovered from the other cosigners at startup"
+                    ),
+                    "start this cosigner only while enough other cosigners are online. See \
+                     docs/restarts.md",
                 ));
             }
             let LoadedKey::Whole { key, .. } = &mut opened.key else { continue };
@@ -197,7 +217,8 @@ impl Report {
         let settings = home.settings(&Overrides::default()).map_err(LoadError::from);
         match settings.and_then(|settings| check_beside(home, &settings)).map(drop) {
             Ok(()) => {
-                let text = "cosigner.toml, cluster.toml and the modes are fit for the next start";
+                let text = "cosigner.toml, cluster.toml and permissions are valid for the next \
+                            start";
                 self.findings.push(Finding::ok(HOME, text));
             }
             Err(why) => self.refuse(HOME, why.into()),
@@ -206,8 +227,12 @@ impl Report {
             Ok(status) => self.findings.extend(look_at_status(&status, VERSION)),
             Err(failure) => self.findings.push(Finding::problem(
                 STATUS,
-                format!("a process uses this home, but tells nothing: {}", failure.message),
-                "give --ops-listen as the node has it; if it hangs, read its log and restart it",
+                format!(
+                    "a process is using this home directory, but its status is unavailable: {}",
+                    failure.message
+                ),
+                "pass the running cosigner's [ops] listen address with --ops-listen. If the \
+                 cosigner is hanging, check its log and restart it",
             )),
         }
     }
@@ -240,12 +265,14 @@ fn port((setting, address): (&str, SocketAddr)) -> Finding {
         Err(why) if why.kind() != io::ErrorKind::AddrNotAvailable => Finding::problem(
             PORTS,
             format!("{setting} = \"{address}\" cannot be used: {why}"),
-            "end what uses it (another cosigner?), or change it in cosigner.toml",
+            "stop the process that is using the address (possibly another cosigner), or change the \
+             address in cosigner.toml",
         ),
         Err(_) => Finding::warning(
             PORTS,
             format!("{setting} = \"{address}\" is not an address of this machine (yet)"),
-            "nothing, if it is still to come; else correct it in cosigner.toml",
+            "ignore this if the address will be assigned later. Otherwise correct it in \
+             cosigner.toml",
         ),
         Ok(_closed_at_once) => Finding::ok(PORTS, format!("{setting} = \"{address}\" is free")),
     }

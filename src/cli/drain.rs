@@ -12,28 +12,28 @@ const PREPARING: Duration = Duration::from_secs(15);
 /// How long it may take to finish what it has begun.
 const FINISHING: Duration = Duration::from_secs(30);
 
-/// Stop the running node so that no vote waits for it
+/// Stop the running cosigner gracefully, without delaying a vote
 ///
-/// Run it before an upgrade or a reboot, as the user that runs the node. The node transfers leadership to
-/// another cosigner, finishes what is being signed, and lets its validators go, which then use another
-/// cosigner. Its process ends with exit code 0, and systemd does not start it again. `systemctl stop`
-/// does the same, but without asking whether the others can sign.
+/// Run this before an upgrade or a reboot, as the user that runs the cosigner. The cosigner
+/// transfers leadership, finishes the requests in progress, and disconnects from its nodes, which
+/// switch to another cosigner. It exits with code 0, and systemd does not restart it.
 ///
-/// If the other cosigners cannot sign without this one, the command refuses, and the node goes on.
+/// If the other cosigners cannot sign without it, the command fails and the cosigner keeps running.
+/// `systemctl stop` performs the same shutdown without that check.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner drain --home /var/lib/cosigner
-  cosigner drain --force                      also if nothing can be signed then")]
+  cosigner drain --force                      stop even if signing stops too")]
 pub(super) struct Args {
-    /// Stop the node even if the others cannot sign without it
+    /// Stop the cosigner even if the others cannot sign without it
     #[arg(long)]
     force: bool,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let request = ControlRequest::Drain { force: args.force };
-    let no_reply = |why| no_reply(home, &why, "Its log shows what it does");
+    let no_reply = |why| no_reply(home, &why, "Check its log");
     let mut node = NodeCall::begin(home, &request).map_err(no_reply)?;
     match node.next(PREPARING).map_err(no_reply)? {
         Some(ControlReply::Draining { leader, validators }) => {
@@ -43,8 +43,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         // An earlier release does not know the request.
         Some(_) => {
             return Err(Failure::failed(
-                "the running node is of an earlier release, which cannot be drained: stop it with `systemctl stop cosigner`, \
-                 or with SIGTERM",
+                "the running cosigner is an older release that cannot be drained. Stop it with \
+                 `systemctl stop cosigner` or SIGTERM",
             ));
         }
         None => return Err(ended_early()),
@@ -52,7 +52,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let late = |_| {
         let limit = FINISHING.as_secs();
         Failure::failed(format!(
-            "the node has not ended within {limit} s: its log says what it waits for"
+            "the cosigner did not exit within {limit} s. Check its log to see what it is waiting \
+             for"
         ))
     };
     match node.next(FINISHING).map_err(late)? {
@@ -64,23 +65,24 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 fn draining(leader: Option<u16>, validators: usize) -> String {
-    let leader = leader.map_or_else(String::new, |leader| format!("member {leader} leads\n"));
+    let leader =
+        leader.map_or_else(String::new, |leader| format!("cosigner {leader} is the leader\n"));
     let validators = match validators {
         0 => String::new(),
-        1 => ", and letting its validator go".to_owned(),
-        _ => format!(", and letting its {validators} validators go"),
+        1 => " and disconnecting from its node".to_owned(),
+        _ => format!(" and disconnecting from its {validators} nodes"),
     };
-    format!("{leader}finishing what is being signed{validators}\n")
+    format!("{leader}finishing requests in progress{validators}\n")
 }
 
 fn refused(why: &str) -> Failure {
     Failure::failed(format!(
-        "the node goes on: {why}. `cosigner drain --force` stops it all the same"
+        "the cosigner was not stopped: {why}. To stop it anyway, run `cosigner drain --force`"
     ))
 }
 
 fn ended_early() -> Failure {
-    Failure::failed("the node has ended before it had finished what it had begun: its log says why")
+    Failure::failed("the cosigner exited before finishing the requests in progress. Check its log")
 }
 
 #[cfg(test)]
@@ -89,12 +91,13 @@ mod tests {
 
     #[test]
     fn says_who_leads_and_what_becomes_of_the_validators() {
-        assert_eq!(draining(None, 0), "finishing what is being signed\n");
+        assert_eq!(draining(None, 0), "finishing requests in progress\n");
         let text = draining(Some(2), 1);
         assert_eq!(
             text,
-            "member 2 leads\nfinishing what is being signed, and letting its validator go\n"
+            "cosigner 2 is the leader\nfinishing requests in progress and disconnecting from its \
+             node\n"
         );
-        assert!(draining(Some(2), 3).ends_with("letting its 3 validators go\n"));
+        assert!(draining(Some(2), 3).ends_with("disconnecting from its 3 nodes\n"));
     }
 }

@@ -9,26 +9,29 @@ use crate::home::Home;
 
 /// Explain why a vote was signed, late or missing
 ///
-/// Gathers what all cosigners that can be reached remember of a height, and begins with the verdict. Each remembers its
-/// newest 10 000 votes. Asks the running node at its [ops] listen address. Times are UTC, by the clock of
-/// each member.
+/// Prints a verdict for the height, then the events that each reachable cosigner recorded. Each
+/// cosigner keeps its last 10,000 votes. Times are in UTC, from each cosigner's own clock. Queries
+/// the running cosigner at its [ops] listen address.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner explain 21903455
-  cosigner explain 21903455/1 --chain-id cosmoshub-4    the second round alone
+  cosigner explain 21903455/1 --chain-id cosmoshub-4    round 1 only
   cosigner explain --missed                             heights without a precommit")]
 pub(super) struct Args {
-    /// The height, or height/round
+    /// Explain this height, or one round of it
     #[arg(value_name = "HEIGHT[/ROUND]", value_parser = place, required_unless_present = "missed")]
     place: Option<Place>,
-    /// List the heights whose precommit is missing: in the blocks, where the chain has `rpc`, else between two that were signed
+    /// List the heights with a missing precommit
+    ///
+    /// If the chain has `rpc`, the list is based on its blocks. Otherwise it shows the gaps between
+    /// signed heights.
     #[arg(long, conflicts_with = "place")]
     missed: bool,
-    /// Only this chain, if the node serves several. Needed with --json
+    /// Explain this chain only (required with --json if there are several chains)
     #[arg(long, value_name = "ID")]
     chain_id: Option<String>,
-    /// Print the answer as JSON
+    /// Print the result as JSON
     #[arg(long)]
     json: bool,
     #[command(flatten)]
@@ -79,7 +82,7 @@ fn place(text: &str) -> Result<Place, String> {
         Some((height, round)) => (height, Some(round)),
         None => (text, None),
     };
-    let refused = || "a height is a number such as 21903455, a round follows a slash: 21903455/1";
+    let refused = || "expected HEIGHT or HEIGHT/ROUND, such as 21903455 or 21903455/1";
     let height = height.parse().ok().filter(|height| *height > 0).ok_or_else(refused)?;
     let round = round.map(|round| round.parse::<u16>().map_err(|_| refused())).transpose()?;
     Ok(Place(height, round.map(i32::from)))
@@ -90,19 +93,23 @@ fn gaps(missed: &Missed) -> String {
     let mut text = String::new();
     for Gap { from, to, outcome } in gaps {
         let heights = heights(&Heights { from: *from, to: *to });
-        let outcome = outcome.as_deref().unwrap_or("no validator asked");
+        let outcome = outcome.as_deref().unwrap_or("not requested by any node");
         // Writing to a String does not fail.
         let _ = writeln!(text, "{heights}  {outcome}");
     }
     let _ = match gaps.as_slice() {
-        [] => writeln!(text, "no precommit is missing since height {since}"),
-        _ => writeln!(text, "since height {since}; `cosigner explain HEIGHT` says more"),
+        [] => writeln!(text, "no missed precommits since height {since}"),
+        _ => writeln!(
+            text,
+            "the list starts at height {since}. Run `cosigner explain HEIGHT` for \
+                             details"
+        ),
     };
     if let Some(compared) = compared {
-        let _ = writeln!(text, "compared with the blocks: {}", heights(compared));
+        let _ = writeln!(text, "heights compared with blocks: {}", heights(compared));
     }
     for (what, all) in [
-        ("in the block as votes for no block", &missed.nil),
+        ("in the block as nil votes", &missed.nil),
         ("not in the validator set", &missed.not_in_set),
         ("unknown, because the node has pruned them", &missed.unknown),
     ] {
@@ -115,7 +122,11 @@ fn gaps(missed: &Missed) -> String {
         }
     }
     for member in no_answer {
-        let _ = writeln!(text, "member {member} gave no answer, and may have signed more");
+        let _ = writeln!(
+            text,
+            "cosigner {member} did not respond and may have signed more \
+                                heights"
+        );
     }
     text + &remedy(no_answer)
 }
@@ -128,8 +139,8 @@ fn heights(Heights { from, to }: &Heights) -> String {
 fn remedy(silent: &[u16]) -> String {
     silent.iter().fold(String::new(), |text, member| {
         text + &format!(
-            "member {member} is down or cannot be reached: run `systemctl start cosigner` on its machine; if it runs, its log \
-             says why\n"
+            "cosigner {member} is offline or unreachable. Run `systemctl start cosigner` on its \
+             machine, or check its log if it is already running\n"
         )
     })
 }
@@ -153,12 +164,12 @@ fn story(explanation: &Explanation) -> String {
                     let (number, round) = (member.member, event.round);
                     lines.push((
                         event.at,
-                        format!("{time}  member {number}  {round}/{kind:<9}  {what}"),
+                        format!("{time}  cosigner {number}  {round}/{kind:<9}  {what}"),
                     ));
                 }
             }
             Part::Unreachable { unreachable } => {
-                lines.push((u64::MAX, format!("no answer: {unreachable}")));
+                lines.push((u64::MAX, format!("no response: {unreachable}")));
                 silent.push(member.member);
             }
         }
@@ -179,29 +190,30 @@ fn what(what: &What) -> String {
         What::Answered(answered) => {
             let reason = Some(&answered.reason).filter(|reason| !reason.is_empty());
             let reason = reason.map(|reason| format!(" ({reason})")).unwrap_or_default();
-            let nil = if answered.nil { " for no block" } else { "" };
+            let nil = if answered.nil { " (nil vote)" } else { "" };
             let took = ms(answered.took_us);
             let coordinator = answered.coordinator;
             format!(
-                "its validator asked: {}{nil}{reason} after {took}, coordinated by member {coordinator}",
+                "request from its node: {}{nil}{reason} after {took}, coordinated by cosigner \
+                 {coordinator}",
                 answered.outcome
             )
         }
         What::Coordinated(coordinated) => {
             let answers = coordinated.answers.iter().map(|answer| {
-                let took = answer.after_us.map_or_else(|| "no answer".to_owned(), ms);
+                let took = answer.after_us.map_or_else(|| "no response".to_owned(), ms);
                 let refused = Some(&answer.refused).filter(|refused| !refused.is_empty());
                 let refused = refused.map(|refused| format!(" {refused}")).unwrap_or_default();
-                format!("member {} {took}{refused}", answer.member)
+                format!("cosigner {} {took}{refused}", answer.member)
             });
             let answers = answers.collect::<Vec<_>>().join(", ");
             let asked = coordinated.asked_after_us.map_or_else(
-                || "asked no member".to_owned(),
-                |after| format!("asked after {}", ms(after)),
+                || "sent no requests".to_owned(),
+                |after| format!("sent requests after {}", ms(after)),
             );
             format!("coordinated: {asked}; {answers}")
         }
-        What::Written(written) => format!("watermark on disk after {}", ms(written.took_us)),
+        What::Written(written) => format!("watermark written in {}", ms(written.took_us)),
     }
 }
 

@@ -141,7 +141,8 @@ impl From<NodeError> for Failure {
     fn from(error: NodeError) -> Self {
         match &error {
             NodeError::Listen { what, .. } => Self::usage(format!(
-                "{error}; end what uses it (another cosigner?), or change {what} in cosigner.toml"
+                "{error}. Stop the process that is using the address (possibly another cosigner), \
+                 or change {what} in cosigner.toml"
             )),
             _ if error.is_refusal() => Self::refused(error),
             _ => Self::failed(error),

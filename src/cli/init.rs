@@ -27,23 +27,24 @@ use crate::ops::GET_KEY;
 use crate::types::Threshold;
 use key::Paths;
 
-/// Make a home that signs with a whole key: a key file, a PKCS#11 token or AWS KMS; or members without a key
+/// Set up a signer with a whole key (file, PKCS#11 or AWS KMS), or a cluster without a key
 ///
-/// Without --cosigner, one home is made at --home, for a node that signs alone. With two or more, a
-/// home for each is made under --out, for a cluster that shares the one key, which every node must reach:
-/// the key is used only after more than half of the cosigners have agreed, and if the leader dies,
-/// another one takes over.
+/// Without --cosigner, this creates the home directory of a standalone signer at --home. With two
+/// or more --cosigner flags, it creates one home directory per cosigner under --out. The cosigners
+/// share one key, and each needs access to it. They use the key only after a majority has agreed.
+/// If the leader fails, another cosigner takes over.
 ///
-/// Every node has the whole key, or can use it: so can whoever breaks into one of them. A split key is
-/// safer; `cosigner split-key` splits a key file.
+/// An attacker who compromises any one cosigner can use a whole key. A split key is safer: see
+/// `cosigner split-key`.
 ///
-/// With --join the key signs for another chain of an existing cluster.
+/// --join adds the key to an existing cluster, for another chain.
 ///
-/// With --members-only, members of a cluster that has no key yet are made: they run and elect a leader, and sign
-/// nothing until the cluster gets a key. If the members belong to several people, use `cosigner member new` instead.
+/// --members-only creates a cluster without a key. Its cosigners run and elect a leader, but sign
+/// nothing until you add a key. If different people operate the cosigners, use `cosigner member
+/// new` instead.
 ///
-/// The key's backend is asked for the public key, which is written to the home; no other key is ever used.
-/// Existing files are never overwritten.
+/// The public key is read from the backend and stored in the home directory. No other key is ever
+/// used. Existing files are never overwritten.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -64,34 +65,37 @@ Examples:
   cosigner init --members-only \\
       --cosigner 10.0.0.11:2222 --cosigner 10.0.0.12:2222 --cosigner 10.0.0.13:2222
 
-Never give --never-signed for a key that another signer has used (tmkms, Horcrux, another cosigner). Give
---state-later, and its state to `cosigner begin` when it has stopped for good. Step by step for each program:
-docs/migrate.md
+Never pass --never-signed for a key that another signer has used (tmkms, Horcrux, another
+cosigner). Use --state-later instead. Then stop the old signer permanently, and pass its final
+state to `cosigner begin`. For the steps for each signer, see docs/migrate.md.
 
-With --cosigner the homes are under --out, and --home is not used.
+With --cosigner, the home directories are created under --out, and --home is ignored.
 
-There is no --pin: the PIN would be in the shell's history and in the list of processes.
-Exit codes: 0 done; 1 the key cannot be reached, or the disk failed; 2 bad usage; 3 a home exists
-already, or the key is not the one that was named.")]
+There is no --pin flag, because the PIN would appear in the shell history and the process list.
+
+Exit codes: 0 done; 1 the key is unreachable, or a disk error; 2 bad usage; 3 a home directory
+already exists, or the key does not match --public-key.")]
 pub(super) struct Args {
     // These and the key's flags are there unless --members-only is.
     #[command(flatten)]
     chain: Option<ChainArgs>,
-    /// The validator's public key in base64, as the chain shows it: any other key is refused, and the
-    /// key need not be reachable now
+    /// Accept only this public key (base64, as the chain shows it). With this flag, the key does
+    /// not need to be reachable yet
     #[arg(long, value_name = "BASE64")]
     public_key: Option<PublicKeyText>,
-    /// A cosigner, as the others reach it; once for each, 2 to 15. Without it the node signs alone
+    /// Add a cosigner at the address where the others can reach it; repeat for 2 to 15 cosigners.
+    /// Omit for a standalone signer
     #[arg(long = "cosigner", value_name = "HOST:PORT", value_parser = host_port, conflicts_with = "join")]
     cosigners: Vec<HostPort>,
-    /// Make the members of a cluster without a key, which it gets later
+    /// Create a cluster without a key, and add the key later
     #[arg(long, group = "floor", conflicts_with_all = NOT_FOR_MEMBERS_ONLY)]
     members_only: bool,
-    /// The home of a member that runs: adds the chain, once this was run on every member. Or the homes of all members, stopped.
-    /// After a failure run the same command again
+    /// Add the chain to an existing cluster. Pass the home directory of a running cosigner and
+    /// repeat on every cosigner, or pass those of all stopped cosigners at once. After a failure,
+    /// run the same command again
     #[arg(long, value_name = "HOME", num_args = 1.., conflicts_with = "out")]
     join: Vec<PathBuf>,
-    /// Where the homes of a cluster are written [default: shares]
+    /// Write the cluster's home directories to this directory [default: shares]
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
     // Last: its heading goes on to the end.
@@ -135,7 +139,7 @@ pub(super) fn run(
 fn alone(args: &Args, request: KeyRequest<'_>, home: &Home) -> Result<String, Failure> {
     if args.out.is_some() {
         return Err(Failure::usage(
-            "--out is for the homes of a cluster, with --cosigner; a node alone is made at --home",
+            "--out is only for a cluster and needs --cosigner. For a standalone signer, use --home",
         ));
     }
     check_alone(home)?;
@@ -152,7 +156,7 @@ fn cluster(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
     let source = request.key.source(Paths::AsGiven)?;
     let mut warnings = Vec::new();
     let approvals = args.majority()?;
-    let cosigners = cosigners(&args.cosigners, "both go down with it", &mut warnings)?;
+    let cosigners = cosigners(&args.cosigners, "both go offline if it fails", &mut warnings)?;
     let out = args.out();
     check_out(out)?;
     let key = request.new_key(&source, &mut warnings)?;
@@ -168,18 +172,18 @@ impl Args {
         let n = self.cosigners.len();
         if n == 0 {
             return Err(Failure::usage(
-                "--members-only needs --cosigner HOST:PORT for each member",
+                "--members-only needs one --cosigner HOST:PORT for each cosigner",
             ));
         }
         if n == 1 {
             return Err(Failure::usage(
-                "one --cosigner is not a cluster. For a node that signs alone leave it out; for a cluster name two or more: \
-                 three go on signing while any one is down, five while any two are; an even number survives no more \
-                 than the odd one below it",
+                "a cluster needs at least two --cosigner flags. For a standalone signer, omit the \
+                 flag. Three cosigners keep signing with one offline, and five with two offline. \
+                 An even number tolerates no more failures than the odd number below it",
             ));
         }
         Threshold::majority(u16::try_from(n).unwrap_or(u16::MAX))
-            .map_err(|why| Failure::usage(format!("{n} times --cosigner: {why}")))
+            .map_err(|why| Failure::usage(format!("{n} --cosigner flags: {why}")))
     }
 
     fn out(&self) -> &Path {
@@ -202,14 +206,15 @@ fn join(args: &Args, request: KeyRequest<'_>) -> Result<String, Failure> {
     let whole = || Ok((key.listed(), BTreeMap::new()));
     let home_lines = add_to_all(&homes, &key, None, &warnings, whole)?;
     let steps = next_steps(&[
-        stop_step(&key, "Stop whatever has signed with this key until now, for good.".to_owned()),
-        "See that every node reaches the key: a key file with a relative path belongs into each home."
+        stop_step(&key, "Permanently stop every other signer of this key.".to_owned()),
+        "Make sure that every cosigner can access the key. If the key file's path is relative, \
+         copy the file into each home directory."
             .to_owned(),
         on_each_machine("--home HOME"),
         begin_step(&key).to_owned(),
     ]);
     let heading = key_heading(&key, true);
-    Ok(format!("{heading}{home_lines}{steps}The other chains of these homes are as before.\n"))
+    Ok(format!("{heading}{home_lines}{steps}Other chains are unchanged.\n"))
 }
 
 fn join_running(
@@ -226,9 +231,13 @@ fn join_running(
     let shard = Shard::whole(chain, running.known.me, public_key, Past::of(&key.record));
     let new = NewChainKey { chain, public_key, first: Some(&key.record), tables: Some(&tables) };
     let next = match running.bring(&new, shard)? {
-        Some(_) => "All members have the key. Where their states differ, the highest counts.\n",
+        Some(_) => {
+            "All cosigners have the key. If they were given different states, the highest \
+            one applies.\n"
+        }
         None => {
-            "This node keeps that in memory until all members have named the key: run the same command on the others.\n"
+            "Run the same command on the other cosigners. Until all have run it, this cosigner \
+             holds the new chain only in memory.\n"
         }
     };
     Ok(key_heading(&key, true) + next)
@@ -238,22 +247,23 @@ fn join_running(
 fn members_only(args: &Args) -> Result<String, Failure> {
     args.majority()?;
     let mut warnings = Vec::new();
-    let cosigners = cosigners(&args.cosigners, "both go down with it", &mut warnings)?;
+    let cosigners = cosigners(&args.cosigners, "both go offline if it fails", &mut warnings)?;
     let out = args.out();
     check_out(out)?;
     crate::cli::warn(&warnings);
     let (list, _) = write_members(out, &cosigners, None)?;
-    let get_key = format!("When all run, give the cluster a key: {GET_KEY}.");
+    let get_key = format!("Once all cosigners are running, add a key: {GET_KEY}.");
     let steps = if are_here(&cosigners) {
         let start = start_lines(out, &cosigners);
-        next_steps(&[format!("Start each in a terminal of its own:\n{start}"), get_key])
+        next_steps(&[format!("Start each cosigner in its own terminal:\n{start}"), get_key])
     } else {
         let (first, out) = (out.join("cosigner-1"), out.display());
         next_steps(&[
             format!(
-                "Copy each directory whole to its own machine, for example\n  \
+                "Copy each complete home directory to its own machine, for example:\n  \
                  scp -rp {} HOST:/var/lib/cosigner\n\
-                 Then delete {out}/cosigner-* here: no home may run twice.",
+                 Then delete {out}/cosigner-* from this machine. Never run two copies of a home \
+                 directory.",
                 first.display()
             ),
             on_each_machine("--home /var/lib/cosigner"),
@@ -261,7 +271,7 @@ fn members_only(args: &Args) -> Result<String, Failure> {
         ])
     };
     Ok(format!(
-        "{}These members have no key yet, and sign nothing until they get one.\n{steps}",
+        "{}The cluster has no key yet, and signs nothing until you add one.\n{steps}",
         member_lines(out, &list)
     ))
 }

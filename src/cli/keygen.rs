@@ -12,28 +12,29 @@ use crate::home::Home;
 use crate::node::ControlRequest;
 use crate::types::{Algorithm, ChainId};
 
-/// Make a new key with all cosigners, which no machine ever holds
+/// Generate a new key with distributed key generation (DKG)
 ///
-/// Run it on any member of a cluster that runs, as the user that runs the node. All members take part, and none of
-/// them learns more than its own share. For a new validator only: the key of a validator that exists moves in with
-/// `split-key` and `share import`.
+/// Run this on any cosigner of a running cluster, as the user that runs the cosigner. All cosigners
+/// take part, and each learns only its own share. No machine ever holds the whole key. This is only
+/// for a new validator. To migrate an existing key, use `cosigner split-key` and `cosigner share
+/// import`.
 ///
-/// There is no key file to keep safe, so back up keys/ of each member: fewer than the threshold of them cannot
-/// bring the key back. After a failure run the same command again.
+/// There is no key file to fall back on, so run `cosigner backup` on each cosigner. The key is lost
+/// if fewer shares than the threshold remain. After a failure, run the same command again.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner keygen --home /var/lib/cosigner --chain-id cosmoshub-4 --threshold 2
 
-First make the members: cosigner init --members-only --help")]
+To create the cluster first, see --members-only in `cosigner init --help`.")]
 pub(super) struct Args {
-    /// The chain that the key is for
+    /// Generate the key for this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: ChainId,
-    /// How many of the cosigners sign together: more than half of them
+    /// Require T cosigners for a signature; must be more than half
     #[arg(long, value_name = "T")]
     threshold: u16,
-    /// The kind of key: ed25519 or bls12_381
+    /// Set the key's algorithm: ed25519 or bls12_381
     #[arg(long, value_name = "ALGORITHM", default_value = "ed25519")]
     algorithm: Algorithm,
     #[command(flatten)]
@@ -64,8 +65,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         // Writing to a String does not fail.
         let _ = write!(
             text,
-            "number      {number}: the same on each machine in `cosigner member list`\n{next}\
-             Then register the validator on the chain with this key, for `tx staking create-validator`:\n\
+            "number      {number}: the verification code; `cosigner member list` must show the \
+             same on every cosigner\n\
+             {next}Then register the validator on the chain. Use this public key for `tx staking \
+             create-validator`:\n\
              {key}\n",
             next = next_steps(&made.chain),
             key = key.sdk_json().unwrap_or_default(),
@@ -78,10 +81,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 /// What every cosigner still needs for a chain whose key came while it ran.
 pub(super) fn next_steps(chain: &str) -> String {
     format!(
-        "\n\
-         Next, on each cosigner:\n\
-         1. Add a [[validator]] for chain {chain} to cosigner.toml, where its [[chain]] is now.\n\
-         2. Let it read that: sudo systemctl reload cosigner\n\
-         3. Run `cosigner backup` on each cosigner.\n"
+        "\nNext, on each cosigner:\n\
+         1. Add a [[validator]] table for chain {chain} to cosigner.toml. Its [[chain]] table is \
+         already there.\n\
+         2. Reload the configuration: sudo systemctl reload cosigner\n\
+         3. Run `cosigner backup`.\n"
     )
 }

@@ -7,10 +7,11 @@ use crate::config::{KeysSecret, NodeSettings, Overrides};
 use crate::home::{Home, HomeLock, LoadError, open_keys, read_keys_secret};
 use crate::keystore::{SecretKind, StoredKeys, remove_former};
 
-/// Encrypt keys/, so that nobody can use the share on a stolen disk or backup
+/// Encrypt or decrypt keys/, to protect the shares on a stolen disk or backup
 ///
-/// The secret is not on the same disk: it is a credential of systemd, which a TPM can protect, another file, or a
-/// passphrase. `keys_secret` under [node] in cosigner.toml says where it is.
+/// Keep the secret off the disk that holds keys/. It can be a systemd credential (which a TPM can
+/// protect), a file or a passphrase. Set its source with `keys_secret` under [node] in
+/// cosigner.toml.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Example:\n  cosigner keys encrypt --home /var/lib/cosigner")]
 pub(super) enum KeysCommand {
@@ -18,38 +19,38 @@ pub(super) enum KeysCommand {
     Decrypt(DecryptArgs),
 }
 
-/// Encrypt keys/ with the secret that `keys_secret` names, or change the secret
+/// Encrypt keys/ with the secret from `keys_secret`, or change the secret
 ///
-/// Without the secret, the share in keys/ is lost: keep a copy of it in another place. A crash leaves keys/ as it was
-/// or encrypted; then run the command again.
+/// If you lose the secret, you lose the shares in keys/, so keep a copy of the secret elsewhere.
+/// After a crash, keys/ is either unchanged or fully encrypted. Run the command again in that case.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner keys encrypt --home /var/lib/cosigner
   cosigner keys encrypt --old-secret file:/media/stick/old-secret
 
-Stop the node first, and set `keys_secret` under [node] in cosigner.toml:
-  keys_secret = \"credential:cosigner.keys\"    a credential of systemd
+Stop the cosigner first, and set `keys_secret` under [node] in cosigner.toml:
+  keys_secret = \"credential:cosigner.keys\"    a systemd credential
   keys_secret = \"file:/media/stick/secret\"    a file on another disk
   keys_secret = \"prompt\"                      a passphrase, typed at each start")]
 pub(super) struct EncryptArgs {
-    /// The credential or file holds a passphrase that a person chose, not random bytes
+    /// Treat the credential or file as a human-chosen passphrase instead of random bytes
     #[arg(long)]
     passphrase: bool,
-    /// Where the secret is that keys/ is encrypted with now, written like `keys_secret`; to change it
+    /// Change the secret: read the current one from this source, in the format of `keys_secret`
     #[arg(long, value_name = "SOURCE")]
     old_secret: Option<KeysSecret>,
 }
 
-/// Write keys/ in clear again
+/// Decrypt keys/ and store it in plaintext
 ///
-/// Needs the secret that `keys_secret` names. Remove that setting afterwards.
+/// Needs the secret from `keys_secret`. Remove that setting afterwards.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner keys decrypt --home /var/lib/cosigner
 
-Stop the node first.")]
+Stop the cosigner first.")]
 pub(super) struct DecryptArgs {}
 
 pub(super) fn run(home: &Home, command: &KeysCommand) -> Result<(), Failure> {
@@ -64,7 +65,8 @@ fn take(home: &Home) -> Result<(NodeSettings, HomeLock), Failure> {
     let settings = home.settings(&Overrides::default())?;
     let Some(node) = settings.node else {
         return Err(Failure::usage(
-            "this node signs alone and has no keys/: its whole key is where cosigner.toml says",
+            "a standalone signer has no keys/ directory. The location of its whole key is set in \
+             cosigner.toml",
         ));
     };
     home.check_modes(true).map_err(LoadError::from)?;
@@ -76,8 +78,8 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), F
     let path = home.keys();
     let Some(source) = &node.keys_secret else {
         return Err(Failure::usage(format!(
-            "{}: first set `keys_secret` under [node] to where the secret is, as in keys_secret = \
-             \"credential:cosigner.keys\"",
+            "{}: first set `keys_secret` under [node] to the source of the secret, for example \
+             keys_secret = \"credential:cosigner.keys\"",
             home.cosigner_toml().display()
         )));
     };
@@ -85,19 +87,19 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), F
     let keystore = match (&args.old_secret, stored.is_encrypted()) {
         (None, false) => stored.read(None)?,
         (Some(old), true) => {
-            let question = format!("Old passphrase of {}: ", path.display());
+            let question = format!("Old passphrase for {}: ", path.display());
             stored.read(Some(&read_keys_secret(old, &question)?))?
         }
         (Some(_), false) => {
             let path = path.display();
-            return Err(Failure::usage(format!("{path} is not encrypted: omit --old-secret")));
+            return Err(Failure::usage(format!("{path} is not encrypted. Omit --old-secret")));
         }
         (None, true) => {
             drop(stored);
             open_keys(home, node)?;
             // A run before may have been cut short after its last but one step.
             remove_former(&path)?;
-            return super::print("keys/ is encrypted with this secret already\n");
+            return super::print("keys/ is already encrypted with this secret\n");
         }
     };
     drop(stored);
@@ -106,17 +108,21 @@ fn encrypt(home: &Home, node: &NodeSettings, args: &EncryptArgs) -> Result<(), F
     let kind = if is_typed { SecretKind::Passphrase } else { SecretKind::Random };
     keystore.rewrite(Some((&secret, kind)))?;
     super::print(
-        "keys/ is encrypted. Without its secret, the share in it is lost: keep a copy of the secret in another place.\n\
-         Backups of keys/ from before can be read without this secret. Run `cosigner backup` again, and destroy them.\n\
-         If somebody may have copied one, split the key anew.\n",
+        "keys/ is now encrypted. Keep a copy of the secret elsewhere: without it, the shares are \
+         lost.\n\
+         Earlier backups of keys/ can be read without this secret. Run `cosigner backup` again, \
+         and destroy the earlier backups.\n\
+         If one may have been copied, split the key again (see docs/restarts.md).\n",
     )
 }
 
 /// A passphrase is typed twice.
 fn choose(source: &KeysSecret) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let secret = read_keys_secret(source, "New passphrase for keys/: ")?;
-    if *source == KeysSecret::Prompt && read_keys_secret(source, "The same again: ")? != secret {
-        return Err(Failure::usage("the two passphrases differ; nothing was changed"));
+    if *source == KeysSecret::Prompt
+        && read_keys_secret(source, "Repeat the passphrase: ")? != secret
+    {
+        return Err(Failure::usage("the passphrases do not match. Nothing was changed"));
     }
     Ok(secret)
 }
@@ -124,7 +130,8 @@ fn choose(source: &KeysSecret) -> Result<Zeroizing<Vec<u8>>, Failure> {
 fn decrypt(home: &Home, node: &NodeSettings) -> Result<(), Failure> {
     open_keys(home, node)?.rewrite(None)?;
     super::print(
-        "keys/ is in clear. Remove `keys_secret` from cosigner.toml before the next start.\n\
-         Run `cosigner backup` again: the backups from before need the secret.\n",
+        "keys/ is now in plaintext. Remove `keys_secret` from cosigner.toml before the next \
+         start.\n\
+         Run `cosigner backup` again, because earlier backups still need the secret.\n",
     )
 }

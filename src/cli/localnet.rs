@@ -8,23 +8,24 @@ use clap::value_parser;
 use super::Failure;
 use crate::localnet::{self, Show};
 
-/// Try it out: a 2-of-3 cluster and a validator on this machine
+/// Run a demo 2-of-3 cluster and node on this machine
 ///
-/// Splits a throwaway key among three cosigners, starts them and a small validator that has them sign
-/// every block, and prints a line for each block until Ctrl-C. Everything is on loopback and in a
-/// temporary directory, and is removed at the end.
+/// Splits a throwaway key among three cosigners, and starts them with a small built-in node that
+/// asks them to sign every block. Prints one line per block until you press Ctrl-C. Everything runs
+/// on loopback in a temporary directory, which is removed on exit.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner localnet
   cosigner localnet --blocks 20 --kill-leader
 
-\"shares of\" are the cosigners that signed the block's precommit, \"precommit in\" is how long it took them.")]
+The \"shares of\" column lists the cosigners that signed the block's precommit, and
+\"precommit in\" shows how long they took.")]
 pub(super) struct Args {
-    /// End after N blocks, with a summary
+    /// Exit after N blocks and print a summary
     #[arg(long, value_name = "N", value_parser = value_parser!(u64).range(1..1_000_000_000))]
     blocks: Option<u64>,
-    /// Time between two blocks, in milliseconds
+    /// Set the time between blocks, in milliseconds
     #[arg(
         long,
         value_name = "MS",
@@ -32,10 +33,10 @@ pub(super) struct Args {
         value_parser = value_parser!(u64).range(1..1_000_000_000)
     )]
     interval: u64,
-    /// Kill the leader (-9) after some blocks, and start it again later
+    /// Kill the leader with SIGKILL after a few blocks, and restart it later
     #[arg(long)]
     kill_leader: bool,
-    /// A CometBFT program to run instead of the small validator
+    /// Run this CometBFT binary instead of the built-in node
     #[arg(long, value_name = "FILE")]
     cometbft: Option<PathBuf>,
 }

@@ -10,17 +10,17 @@ use clap_mangen::Man;
 
 use super::Failure;
 
-/// Print the manual page, or write those of all commands
+/// Print the man page, or write the man pages of all commands
 ///
-/// With --out, cosigner.1 and a page for each command (cosigner-state-show.1) are written there, for
-/// all to read; pages of the same name are replaced.
+/// With --out, writes cosigner.1 and one page per command, such as cosigner-state-show.1. The pages
+/// are world-readable. Existing pages with the same names are replaced.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner man | man -l -
   cosigner man --out /usr/local/share/man/man1")]
 pub(super) struct Args {
-    /// Where the pages of all commands are written
+    /// Write the pages of all commands to this directory
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
 }
@@ -38,7 +38,7 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
 fn write_all(out: &Path) -> Result<usize, Failure> {
     let failed = |path: &Path| {
         let path = path.display().to_string();
-        move |why: io::Error| Failure::failed(format!("--out: {path}: cannot be written: {why}"))
+        move |why: io::Error| Failure::failed(format!("--out: cannot write {path}: {why}"))
     };
     make_directory(out).map_err(failed(out))?;
     let mut pages = Vec::new();

@@ -28,11 +28,16 @@ pub(super) use replace::place_of;
 /// Many times what the lines of a cluster have, in bytes.
 const LONGEST_INPUT: u64 = 1 << 20;
 
-/// Make a cluster whose members belong to several people, or replace a lost member
+/// Set up a cluster with several operators, or manage its member list
 ///
-/// Nobody makes the identity of another one. Each runs `member new`, sends the line that it prints to all the others, and
-/// runs `member list` with the lines of all. Then the members run, and the cluster gets a key. If a machine is lost with its
-/// keys/ later, `member replace` makes another one this member.
+/// To set up a cluster, each operator runs `cosigner member new` and sends the resulting join
+/// request to all the others. No operator creates another's identity. Each operator then runs
+/// `cosigner member list` with all join requests. Finally, start the cosigners and give the cluster
+/// a key.
+///
+/// To add, remove or replace a cosigner later, use `cosigner propose` and `cosigner approve`. The
+/// advanced commands are for cases where `propose` cannot be used, because a remaining cosigner is
+/// offline or is running an older release.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Example:
@@ -48,26 +53,31 @@ pub(super) enum MemberCommand {
     DropKey(drop_key::Args),
 }
 
-/// Make the identity of a new member, and print the line by which the others know it
+/// Create a new cosigner's identity and print its join request
 ///
-/// Send the line to all other members. It has no secret in it. Run again, it prints the line of the same identity, also
-/// with another address.
+/// Send the join request to all other operators. It contains no secrets. Running this command again
+/// keeps the identity, even with a different address.
+///
+/// To join an existing cluster, use `cosigner join` instead.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner member new --home /var/lib/cosigner --address 10.0.0.11:2222
 
-Exit codes: 0 done; 1 the disk failed; 2 bad usage; 3 the home belongs to a node already.")]
+Exit codes: 0 done; 1 disk error; 2 bad usage; 3 the home directory is already set up.")]
 pub(super) struct NewArgs {
-    /// Where the other members reach this one
+    /// The address at which the other cosigners can reach this cosigner
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     address: HostPort,
 }
 
-/// Make the list of members from the lines of all, or show it
+/// Show the member list, or create it from the join requests
 ///
-/// Run it on every member with the same lines, in any order. Then compare the number that it prints with the other
-/// members, by voice: it differs if somebody has changed a line on its way. Without lines, the list of this home is shown.
+/// Without arguments, shows the member list of this home directory.
+///
+/// To create the list, run this on every cosigner with the same join requests, in any order. Then
+/// compare the verification code (`number`) with the other operators by voice. The codes differ if
+/// a join request was altered in transit.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -75,11 +85,11 @@ Examples:
   cosigner member list '10.0.0.11:2222 sha256:7d2c…' '10.0.0.12:2222 sha256:91ab…' '10.0.0.13:2222 sha256:03fe…'
   cosigner member list
 
-Exit codes: 0 done; 1 the disk failed; 2 the lines are not those of a cluster with this member; 3 the home has another
-list already.")]
+Exit codes: 0 done; 1 disk error; 2 the join requests do not form a cluster that includes this
+cosigner; 3 the home directory already has a different member list.")]
 pub(super) struct ListArgs {
-    /// The lines that `member new` has printed on all members, this one included; or files with them; or - for standard
-    /// input
+    /// The join requests of all cosigners, including this cosigner. Pass them as text, as files, or
+    /// as - for standard input
     #[arg(value_name = "LINE|FILE")]
     lines: Vec<String>,
 }
@@ -106,8 +116,8 @@ fn new(home: &Home, address: &HostPort) -> Result<(), Failure> {
     let line = MemberLine { address: address.clone(), certificate: identity.pin() };
     super::print(&format!("{line}\n"))?;
     crate::cli::note(format_args!(
-        "Send this line to all other members. When you have theirs, run `cosigner member list` with the lines of all, this \
-         one too."
+        "Send this join request to all other operators. When you have theirs, run `cosigner member \
+         list` with all join requests, including your own."
     ));
     Ok(())
 }
@@ -156,13 +166,14 @@ fn new_list(home: &Home, mut lines: Vec<MemberLine>) -> Result<String, Failure> 
     let root = home.root().display();
     if lines.is_empty() {
         return Err(Failure::usage(format!(
-            "{root}: this home has no list of members yet: give the lines that `cosigner member new` has printed on all of \
-             them"
+            "{root}: this home directory has no member list yet. To create one, pass the join \
+             requests that `cosigner member new` printed on all cosigners"
         )));
     }
     let Some(identity) = new_identity(home)? else {
         return Err(Failure::usage(format!(
-            "{root}: this home has no identity yet: run `cosigner member new`, and send its line to all other members"
+            "{root}: this home directory has no identity yet. Run `cosigner member new`, and send \
+             the join request to all other operators"
         )));
     };
     check_alone(home)?;
@@ -171,7 +182,7 @@ fn new_list(home: &Home, mut lines: Vec<MemberLine>) -> Result<String, Failure> 
     lines.sort_by_key(MemberLine::order);
     let addresses: Vec<HostPort> = lines.iter().map(|line| line.address.clone()).collect();
     let mut warnings = Vec::new();
-    let cosigners = cosigners(&addresses, "both go down with it", &mut warnings)?;
+    let cosigners = cosigners(&addresses, "both go offline if it fails", &mut warnings)?;
     super::warn(&warnings);
     let members = cosigners.iter().zip(&lines).map(|(it, line)| it.listed(line.certificate));
     let list = Cluster::new(1, members.collect(), Vec::new()).map_err(Failure::usage)?;
@@ -181,11 +192,12 @@ fn new_list(home: &Home, mut lines: Vec<MemberLine>) -> Result<String, Failure> 
     }
     forget_new_identity(home)?;
     let steps = next_steps(&[
-        "Compare the number with all other members, by voice. If it differs, a line was changed on its way: start \
-         nothing, and compare the lines."
+        "Compare the verification code (`number`) with all other operators by voice. If it \
+         differs, a join request was altered in transit. In that case, do not start any cosigner, \
+         and compare the join requests."
             .to_owned(),
         format!("Run\n  cosigner config check --home {root}\n  cosigner start --home {root}"),
-        format!("When all members run, give the cluster a key: {GET_KEY}."),
+        format!("When all cosigners are running, give the cluster a key: {GET_KEY}."),
     ]);
     Ok(described(&list, me)? + &steps)
 }
@@ -194,19 +206,21 @@ fn new_list(home: &Home, mut lines: Vec<MemberLine>) -> Result<String, Failure> 
 fn check(lines: &[MemberLine], own: CertificatePin) -> Result<(), Failure> {
     let n = u16::try_from(lines.len()).unwrap_or(u16::MAX);
     if n == 1 {
-        return Err(Failure::usage("one line is not a cluster: give the lines of all members"));
+        return Err(Failure::usage("got only one join request. Pass one for every cosigner"));
     }
     Threshold::majority(n).map_err(Failure::usage)?;
     if !lines.iter().any(|line| line.certificate == own) {
         return Err(Failure::usage(format!(
-            "the line of this member, with {own}, is missing: add it. `cosigner member new` prints it again"
+            "this cosigner's join request ({own}) is missing. Add it to the arguments. `cosigner \
+             member new --address HOST:PORT` prints it again"
         )));
     }
     let is_here = |line: &&MemberLine| line.address.loopback().is_some();
     match lines.iter().find(is_here) {
         Some(here) if !lines.iter().all(|line| is_here(&line)) => Err(Failure::usage(format!(
-            "{}: the other members cannot reach this address, which is that of a machine for itself. That member \
-             runs `cosigner member new` again with another --address, and sends its new line to all",
+            "{} is a loopback address, which the other cosigners cannot reach. On that cosigner, \
+             run `cosigner member new` again with a different --address, and send the new join \
+             request to all operators",
             here.address
         ))),
         _ => Ok(()),
@@ -221,8 +235,9 @@ fn known_list(home: &Home, mut lines: Vec<MemberLine>) -> Result<String, Failure
     listed.sort_by_key(MemberLine::order);
     if !lines.is_empty() && lines != listed {
         return Err(Failure::refused(format!(
-            "{}: this home has a list of members already, and these lines are those of another one. `cosigner member list` \
-             without lines shows it. For another cluster give another --home",
+            "{}: this home directory already has a member list, and these join requests do not \
+             match it. Run `cosigner member list` without arguments to see it. To set up another \
+             cluster, use a different --home",
             home.cluster_toml().display()
         )));
     }

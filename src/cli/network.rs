@@ -31,8 +31,9 @@ pub(super) fn warn_of_limits(chain: &ChainId) {
 pub(super) fn warn_of_missing_key_file(chain: &ChainId) {
     if let Some(Network { name, node_needs_key_file: true, .. }) = Network::find(chain) {
         warn(&[format!(
-            "{name} needs a key file on the node, and `keygen` makes none. Do not register this \
-             key; create one on the node, and split that with `cosigner split-key`"
+            "{name} needs a key file on the node, but `cosigner keygen` does not create one. Do \
+             not register this key. Create a key on the node, and split it with `cosigner \
+             split-key`"
         )]);
     }
 }

@@ -8,8 +8,8 @@ use crate::validator::Address as ValidatorAddress;
 /// Flags of `start` and `config check`.
 #[derive(Debug, Args)]
 pub(super) struct OverrideArgs {
-    /// A validator to dial, tcp://host:port, unix://path or noise://PEERID@ip:port; may be repeated,
-    /// replaces the list of cosigner.toml
+    /// Connect to the node at tcp://host:port, unix://path or noise://PEERID@ip:port; may be
+    /// repeated. Replaces the list in cosigner.toml
     #[arg(
         long = "validator",
         env = "COSIGNER_VALIDATOR",
@@ -17,13 +17,14 @@ pub(super) struct OverrideArgs {
         value_delimiter = ','
     )]
     validators: Vec<ValidatorAddress>,
-    /// Where /livez, /readyz, /healthz, /status and /metrics are served, ip:port; "" switches it off
+    /// Serve /livez, /readyz, /healthz, /status and /metrics on this ip:port; "" disables them
     #[arg(long, env = "COSIGNER_OPS_LISTEN", value_name = "ADDR")]
     ops_listen: Option<OpsListen>,
-    /// error, warn, info, debug or trace, or per module: info,cosigner::raft=debug
+    /// Set the log level: error, warn, info, debug or trace, or per module:
+    /// info,cosigner::raft=debug
     #[arg(long, env = "COSIGNER_LOG_LEVEL", value_name = "LEVEL")]
     log_level: Option<LogLevel>,
-    /// text or json
+    /// Set the log format: text or json
     #[arg(long, env = "COSIGNER_LOG_FORMAT", value_name = "FORMAT")]
     log_format: Option<LogFormat>,
 }

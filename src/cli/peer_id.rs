@@ -7,29 +7,30 @@ use crate::config::{ConfigError, Overrides};
 use crate::home::{Home, create_noise_identity, read_noise_identity};
 use crate::privval::noise::Identity;
 
-/// Print the id by which validators know this signer
+/// Print the peer ID that identifies this signer to nodes
 ///
-/// A validator with priv_validator_laddr = "noise://PEERID@ip:port" accepts only this signer, so all
-/// cosigners that serve it have the same identity: identity.json in each home, as `split-key`
-/// and `init` write it. On tcp:// the same key is shown, for nodes that pin their signers, such as gno.land's. Works while the node runs.
+/// A node with priv_validator_laddr = "noise://PEERID@ip:port" accepts only the signer with that
+/// ID. All cosigners therefore share one identity, which `cosigner split-key` and `cosigner init`
+/// write to identity.json in each home directory. The same key is used on tcp://, for nodes that
+/// verify their signer, such as gno.land's. Works while the cosigner is running.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner peer-id --home /var/lib/cosigner
   cosigner peer-id --format hex --home /var/lib/cosigner    for allowed_kms_pubkeys of gnoland
-  cosigner peer-id --new --home /var/lib/cosigner    for a home without identity.json
+  cosigner peer-id --new --home /var/lib/cosigner    if identity.json is missing
 
-The validator's own id, from the home of its node, for the address in cosigner.toml:
+To print the node's own peer ID, for its address in cosigner.toml:
   cosigner peer-id --node-key ~/.simapp/config/node_key.json")]
 pub(super) struct Args {
-    /// Create an identity if there is none; never replaces one. In a cluster create it once, and
-    /// copy identity.json into the other homes
+    /// Create an identity if there is none. In a cluster, create it once and copy identity.json to
+    /// the other cosigners. An existing identity is never replaced
     #[arg(long)]
     new: bool,
-    /// Print a validator's own id instead, from its node_key.json
+    /// Print a node's peer ID instead, from its node_key.json
     #[arg(long, value_name = "FILE", conflicts_with = "new")]
     node_key: Option<PathBuf>,
-    /// libp2p for noise://, or hex for tcp://
+    /// Set the output format: libp2p for noise://, or hex for tcp://
     #[arg(
         long,
         value_name = "FORMAT",
@@ -53,8 +54,9 @@ impl Format {
             (Self::Hex, Some(key)) => format!("ed25519:{}\n", hex::encode(key.verifying_key())),
             (Self::Hex, None) => {
                 return Err(Failure::usage(
-                    "this identity is a secp256k1 key, which tcp:// cannot use: each connection there has a new key. For one that \
-                     lasts, move the file away, and run `cosigner peer-id --new`",
+                    "this identity is a secp256k1 key, which tcp:// does not support, so each \
+                     tcp:// connection uses a new key. To get a persistent key, move the identity \
+                     file away and run `cosigner peer-id --new`",
                 ));
             }
         })
@@ -68,8 +70,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     let settings = home.settings(&Overrides::default()).map_err(|error| match error {
         ConfigError::Missing { file } if args.new => Failure::usage(format!(
-            "{}: not found; --new needs an existing home: is --home (or COSIGNER_HOME) the right directory? \
-             `cosigner split-key` and `cosigner init` make homes, and identity.json with them",
+            "{}: not found. --new needs an existing home directory, so check --home or \
+             COSIGNER_HOME. `cosigner split-key` and `cosigner init` create home directories, \
+             including identity.json",
             file.display()
         )),
         other => other.into(),

@@ -28,7 +28,7 @@ const WIDTH: usize = 96;
 
 /// The first step: nothing else shows that the key is the right one.
 pub(in crate::cli) const COMPARE: &str =
-    "Compare the address with the one that the chain shows for this validator.";
+    "Check that the address above matches the validator's consensus address on the chain.";
 
 /// Steps with their numbers, for people to read. A step is prose, which is wrapped, and lines that begin
 /// with a space, commands and settings, which stay whole. An empty step is left out.

@@ -14,30 +14,34 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 const ASK_AGAIN: Duration = Duration::from_millis(25);
 
-/// Let the running node use what has changed in cosigner.toml
+/// Apply changes in cosigner.toml to the running cosigner
 ///
-/// All of it takes effect, or nothing does. The node checks the file as `config check` does, finishes what it is signing, and starts
-/// anew in place: with the same process id, program, flags and variables. That also reads addresses in cluster.toml, identity.json,
-/// certificate.key and the certificate of `[service]`. If nothing has changed, nothing happens. SIGHUP and `systemctl reload cosigner`
-/// do the same.
+/// The cosigner checks the file as `config check` does, finishes the requests in progress, and
+/// restarts in place with the same process ID, binary, flags and environment variables. Either all
+/// changes are applied or none. If nothing has changed, it does not restart.
 ///
-/// A cosigner waits until the others can sign without it, and cosigners that are told at once take turns. So no vote is lost.
+/// A reload also rereads the addresses in cluster.toml, and identity.json, certificate.key and the
+/// `[service]` certificate. SIGHUP and `systemctl reload cosigner` trigger the same reload.
+///
+/// To avoid missed votes, a cosigner waits until the others can sign without it. Cosigners that are
+/// reloaded at the same time take turns.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner reload --home /var/lib/cosigner
   cosigner reload --force                     do not wait for the other cosigners
 
-Exit codes: 0 in force; 1 not in force yet, or no node runs; 2 refused, and the node goes on as it was.")]
+Exit codes: 0 applied; 1 not applied yet, or the cosigner is not running; 2 rejected, and the \
+previous configuration is still active.")]
 pub(super) struct Args {
-    /// Start anew even if the other cosigners cannot sign meanwhile
+    /// Restart even if the other cosigners cannot sign in the meantime
     #[arg(long)]
     force: bool,
 }
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let changed = reload(home, if args.force { Reload::Forced } else { Reload::Asked })?;
-    print(if changed { "in force\n" } else { "nothing has changed\n" })
+    print(if changed { "applied\n" } else { "nothing has changed\n" })
 }
 
 /// Sends the request, and waits for a cosigner that is restarting, as it does after its first share.
@@ -69,7 +73,7 @@ fn may_be_restarting(error: &io::Error) -> bool {
 
 /// Has the running node read its home again, and waits for that. Returns whether anything had changed.
 pub(super) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
-    let no_reply = |why| no_reply(home, &why, "Its log shows what it does");
+    let no_reply = |why| no_reply(home, &why, "Check its log");
     let (began, mut said) = (Instant::now(), String::new());
     let mut reply = Ok(request(home, reload, began + PATIENCE).map_err(no_reply)?);
     loop {
@@ -83,7 +87,8 @@ pub(super) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
             Ok(ControlReply::Changed { changed: true }) => return Ok(true),
             Ok(ControlReply::Step { what }) if is_late => {
                 return Err(Failure::failed(format!(
-                    "not in force yet, the node {what}. It starts anew by itself as soon as it can; `cosigner reload --force` does not wait"
+                    "the reload is not applied yet ({what}). The cosigner will restart by itself \
+                     as soon as it can. To skip the wait, run `cosigner reload --force`"
                 )));
             }
             Ok(ControlReply::Step { what }) if what != said => {
@@ -94,13 +99,16 @@ pub(super) fn reload(home: &Home, reload: Reload) -> Result<bool, Failure> {
             Ok(ControlReply::Unfit { why })
                 if Refusal::from_control_socket(&why) == Refusal::Rejected =>
             {
-                return Err(Failure::usage(format!("{why}\nThe node goes on as it was.")));
+                return Err(Failure::usage(format!(
+                    "{why}\nReload failed. The previous configuration is still active."
+                )));
             }
             // Its `/readyz` says so if it has a share that it does not use.
             Ok(_) if reload == Reload::ForShares => return Ok(false),
             Ok(_) => {
                 return Err(Failure::failed(
-                    "the running node is of an earlier release, which cannot reload: restart it",
+                    "the running cosigner is an older release that cannot reload. Restart it \
+                     instead",
                 ));
             }
             Err(why) if is_late => return Err(no_reply(why)),

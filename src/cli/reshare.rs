@@ -21,43 +21,65 @@ const STEP: Duration = Duration::from_secs(60);
 
 /// What goes on after a failure, and what to do.
 pub(super) const SIGNS_ON: &str =
-    "What signed before goes on signing; run the same command again when that is solved";
+    "Any existing shares remain active. Fix the problem, then run the same command again";
 
-/// Renew the shares of a key while it signs
+/// Replace the shares of a key without interrupting signing
 ///
-/// Run it on any member, as the user that runs the node; all members must run. Each gets a new share of the same
-/// key, and wipes the former one. No vote waits for it. Shares from before and after do not fit together: who has
-/// stolen fewer than the threshold of them has nothing any more. But enough former shares, from backups for
-/// example, still are the key: delete these backups, and make new ones of keys/.
+/// Run this on any one cosigner, as the user that runs the cosigner. All cosigners must be online.
+/// Each receives a new share of the same key and erases its previous share. If the reshare fails,
+/// the existing shares remain active. Run the same command again to finish it.
 ///
-/// The threshold, and who holds shares, protect the key from a member that was broken into. So run it with the same
-/// --threshold, --add, --remove or --replace on every member: the last run does it, and the others end with 0, too.
+/// Old and new shares cannot be combined. Stolen shares become useless, provided the attacker holds
+/// fewer than the threshold. A threshold of old shares, such as those in backups, can still
+/// reconstruct the key. Run `cosigner backup` on each cosigner afterwards, and delete the old
+/// backups.
 ///
-/// After a failure the shares from before go on signing; run the same command again, and it finishes.
+/// To change the threshold or the membership, use `cosigner propose`. The advanced flags are still
+/// needed to change only one chain, or to complete a change made with `cosigner member add` or
+/// `cosigner member remove`. Run the command with the same flags on every cosigner, so that one
+/// compromised cosigner cannot make such a change alone. The last run applies the change, and the
+/// earlier runs also exit with code 0.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner reshare --home /var/lib/cosigner
-  cosigner reshare --chain-id cosmoshub-4 --threshold 3     run on every member: from now on three sign together
-  cosigner reshare --add 4                                  the same: member 4, which has joined, gets a share
-  cosigner reshare --remove 4 --remove 5                    the same: these have no share any more
-  cosigner reshare --replace 3=10.0.0.14:2222               the same: the member there gets one in the place of member 3")]
+  cosigner reshare --chain-id cosmoshub-4
+
+Advanced (run on every cosigner):
+  cosigner reshare --chain-id cosmoshub-4 --threshold 3     set the threshold of one chain to 3
+  cosigner reshare --add 4                                  give a share to cosigner 4
+  cosigner reshare --remove 4 --remove 5                    revoke the shares of cosigners 4 and 5
+  cosigner reshare --replace 3=10.0.0.14:2222               move cosigner 3's share to 10.0.0.14")]
 pub(super) struct Args {
-    /// Only the key of this chain [default: all split keys of the cluster]
+    /// Reshare only this chain's key [default: all split keys of the cluster]
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// How many of the cosigners sign together from now on: more than half of them [default: as many as now; after --add or
-    /// --remove a bare majority]
-    #[arg(long, value_name = "T")]
+    /// Set the threshold, which must be more than half of the cosigners [default: unchanged, or the
+    /// smallest majority after --add or --remove]
+    #[arg(long, value_name = "T", help_heading = "Advanced (prefer `cosigner propose`)")]
     threshold: Option<u16>,
-    /// A cosigner that has a share from now on, by its number or address in the member list; may be repeated
-    #[arg(long, value_name = "ID|HOST:PORT")]
+    /// Give a share to a cosigner in the member list, by member ID or address; may be repeated
+    #[arg(
+        long,
+        value_name = "ID|HOST:PORT",
+        help_heading = "Advanced (prefer `cosigner propose`)"
+    )]
     add: Vec<Named>,
-    /// A cosigner that has no share from now on; may be repeated
-    #[arg(long, value_name = "ID", value_parser = member)]
+    /// Revoke the share of the cosigner with this member ID; may be repeated
+    #[arg(
+        long,
+        value_name = "ID",
+        value_parser = member,
+        help_heading = "Advanced (prefer `cosigner propose`)"
+    )]
     remove: Vec<MemberId>,
-    /// The same as --remove ID and --add for another cosigner; may be repeated
-    #[arg(long, value_name = "ID=ID|HOST:PORT", value_parser = replacement)]
+    /// Combine --remove for the first cosigner with --add for the second; may be repeated
+    #[arg(
+        long,
+        value_name = "ID=ID|HOST:PORT",
+        value_parser = replacement,
+        help_heading = "Advanced (prefer `cosigner propose`)"
+    )]
     replace: Vec<(MemberId, Named)>,
 }
 
@@ -88,7 +110,9 @@ impl Named {
         let found = list.members().values().find(|member| member.address == address);
         found.map(|member| member.id).ok_or_else(|| {
             Failure::usage(format!(
-                "no member of the list is at {address}: run `cosigner member add` on every cosigner first"
+                "the member list has no cosigner at {address}. Add it with `cosigner propose \
+                 --add`. To continue with `reshare` instead, first run `cosigner member add` on \
+                 every cosigner"
             ))
         })
     }
@@ -112,7 +136,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     let shown: String = made.iter().map(show).collect();
     super::print(&format!(
-        "{shown}Now run `cosigner backup` on each cosigner, and delete the former backups.\n"
+        "{shown}Now run `cosigner backup` on each cosigner, and delete the old backups.\n"
     ))
 }
 
@@ -123,7 +147,7 @@ pub(super) fn follow(
     request: &ControlRequest,
     after_failure: &str,
 ) -> Result<Vec<MadeShares>, Failure> {
-    let hint = format!("It may still carry this out: its log shows what it does. {after_failure}");
+    let hint = format!("It may still complete the request, so check its log. {after_failure}");
     let no_reply = |why| no_reply(home, &why, &hint);
     let mut node = NodeCall::begin(home, request).map_err(no_reply)?;
     let mut made = Vec::new();
@@ -138,7 +162,7 @@ pub(super) fn follow(
                     && let Err(Failure { message, .. }) = reload(home, Reload::ForShares)
                 {
                     crate::cli::note(format_args!(
-                        "this member does not use its share yet: {}",
+                        "this cosigner is not using its new share yet: {}",
                         super::shown(&message)
                     ));
                 }
@@ -150,7 +174,7 @@ pub(super) fn follow(
             Some(ControlReply::Unfit { why }) => return Err(unfit(why)),
             _ => {
                 return Err(Failure::failed(format!(
-                    "the node has stopped, or is of an earlier release. {after_failure}"
+                    "the cosigner has stopped or is running an older release. {after_failure}"
                 )));
             }
         }
@@ -167,5 +191,5 @@ pub(super) fn show(made: &MadeShares) -> String {
 
 pub(super) fn key(made: &MadeShares) -> Result<PublicKey, Failure> {
     let key = BASE64.decode(&made.public_key).ok().and_then(|bytes| PublicKey::splittable(&bytes));
-    key.ok_or_else(|| Failure::failed("the node names no public key"))
+    key.ok_or_else(|| Failure::failed("the running cosigner did not report a valid public key"))
 }

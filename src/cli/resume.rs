@@ -12,14 +12,19 @@ use crate::node::{ControlReply, ControlRequest, KeyReport, KeyReports, ResumeReq
 use crate::rpc::{RpcError, RpcUrl, most_current};
 use crate::types::{ChainId, Height, MemberId, PublicKey, name_members};
 
-/// Let a suspended or paused key sign again, after any other signer has stopped
+/// Resume signing with a suspended or paused key
 ///
-/// A key is suspended when the chain has a vote of it that the cosigners have no record of: another signer is using the key, or the
-/// cosigners' state was restored. Stop the other signer permanently, and then run this on one running cosigner. It waits until five new
-/// blocks in a row have no vote of the validator, and resumes the key on all cosigners above the open height.
+/// Permanently stop every other signer of the key first. Then run this command on one running
+/// cosigner.
 ///
-/// For a chain that is paused, it removes the ceiling in the same way, once a threshold of operators have approved. If no other signer has
-/// had the key, give --no-other-signer, which does not wait.
+/// A key is suspended when the chain has a vote from it that the cosigners have no record of.
+/// Either another signer is using the key, or the cosigners' state was rolled back. The command
+/// waits for five new blocks in a row without a vote from the validator. It then resumes the key on
+/// all cosigners, above the height that is being decided.
+///
+/// For a paused chain, the command removes the ceiling in the same way, once the threshold number
+/// of operators have approved. If no other signer has had the key, use --no-other-signer to skip
+/// the wait.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -27,19 +32,22 @@ Examples:
   cosigner resume --chain-id cosmoshub-4 --height 21000010
   cosigner resume --chain-id cosmoshub-4 --no-other-signer
 
-Exit codes: 0 resumed or approved; 1 the cosigner or the RPC does not answer, or too few cosigners have resumed; 2 the key is neither
-suspended nor paused; 3 the chain contradicts --height or --no-other-signer, or you said no.")]
+Exit codes: 0 resumed or approved; 1 the cosigner or the RPC is not responding, or too few cosigners
+resumed; 2 the key is neither suspended nor paused; 3 the chain contradicts --height or
+--no-other-signer, or you did not confirm.")]
 pub(super) struct Args {
-    /// The chain; may be left out if the home has only one
+    /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Do not wait for new blocks, as in a chain halt: sign nothing at or below this height, which has no block yet. Not if the chain needs your vote for that block
+    /// Resume above this height without waiting for new blocks, as in a chain halt. The height must
+    /// have no block yet. Do NOT use this if the chain needs your vote to produce that block
     #[arg(long, value_name = "H", value_parser = height)]
     height: Option<Height>,
-    /// For a paused chain: no other signer has signed with the key, so continue from the watermark. Needs no RPC, and works in a chain halt
+    /// Resume a paused chain from its watermark. Use only if no other signer has signed with the
+    /// key. Needs no RPC, and works in a chain halt
     #[arg(long, conflicts_with = "height")]
     no_other_signer: bool,
-    /// The RPC of a node of the chain; may be repeated [default: `rpc` in cosigner.toml]
+    /// Query the chain at this node RPC URL (repeatable) [default: `rpc` in cosigner.toml]
     #[arg(long, value_name = "URL", value_parser = UrlParser)]
     rpc: Vec<RpcUrl>,
 }
@@ -53,13 +61,15 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     };
     if args.no_other_signer {
         return Err(Failure::refused(format!(
-            "chain {chain} is suspended, because block {suspended_at} has a vote of another signer. Leave out --no-other-signer"
+            "chain {chain} is suspended because block {suspended_at} has a vote that the cosigners \
+             have no record of, so --no-other-signer does not apply. Stop the other signer \
+             permanently, then run this command without that flag"
         )));
     }
     if let Some(height) = args.height.filter(|height| height.get() <= suspended_at) {
         return Err(Failure::refused(format!(
-            "--height {height}: block {suspended_at} already exists, and has the foreign vote. Give a height that has no block \
-             yet. Nothing was changed"
+            "--height {height}: block {suspended_at} already exists and contains the vote that \
+             suspended the key. Use a height that has no block yet. Nothing was changed"
         )));
     }
 
@@ -71,9 +81,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
             (_, Some(height), None) => height.get(),
             (None, None, Some(rpc)) => run_requests(rpc.wait_until_unused())?.get(),
             (None, None, None) => {
-                return Err(Failure::usage(
-                    "this cosigner has no `rpc` for the chain: give --rpc URL",
-                ));
+                return Err(Failure::usage("no `rpc` is configured for this chain. Add --rpc URL"));
             }
         };
     report(&chain, above, &request(home, &chain, Some(above))?)
@@ -96,15 +104,16 @@ fn resume_paused(
         return Ok(());
     }
     Err(Failure::usage(format!(
-        "chain {chain} is not suspended or paused on any cosigner that answers; see `cosigner status`. Where it is handed over, \
-         `cosigner begin --from-chain` takes it back"
+        "chain {chain} is not suspended or paused on any reachable cosigner. Check `cosigner \
+         status`. If the chain was handed over, stop the other signer permanently and take the \
+         chain back with `cosigner begin --from-chain`"
     )))
 }
 
 fn request(home: &Home, chain: &ChainId, above: Option<i64>) -> Result<KeyReports, Failure> {
     match ask(home, &ControlRequest::Resume(ResumeRequest { chain: chain.clone(), above }))? {
         ControlReply::Keys(reports) => Ok(reports),
-        other => Err(Failure::failed(format!("the cosigner gives another answer: {other:?}"))),
+        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
     }
 }
 
@@ -138,7 +147,10 @@ async fn check_height(rpc: &Chain, height: Height) -> Result<i64, Failure> {
             )?;
         }
         Err(RpcError::Silent(why)) if !rpc.is_named => {
-            note(format_args!("WARNING: not compared with the chain: {}: {why}", rpc.urls));
+            note(format_args!(
+                "WARNING: could not check the height against the chain: {}: {why}",
+                rpc.urls
+            ));
         }
         Err(why) => return Err(rpc.failure(why)),
     }
@@ -150,7 +162,7 @@ fn report(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure
         (
             members(after, |it| it.is_none()),
             "no answer from",
-            "run this again when all are running and serve the chain",
+            "run this command again when all cosigners are running and serving the chain",
         ),
         (
             members(after, |it| it.is_some_and(|it| it.suspended_at.is_some())),
@@ -160,7 +172,8 @@ fn report(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure
         (
             members(after, |it| it.is_some_and(|it| !it.is_active && it.suspended_at.is_none())),
             "not active yet on",
-            "they follow a threshold of active cosigners. If there are too few, run `cosigner begin --from-chain`",
+            "a cosigner activates automatically once the threshold number of cosigners are active. \
+             If too few are active, run `cosigner begin --from-chain`",
         ),
     ];
     for (members, what, remedy) in lists.iter().filter(|(members, ..)| !members.is_empty()) {
@@ -170,9 +183,9 @@ fn report(chain: &ChainId, above: i64, after: &KeyReports) -> Result<(), Failure
     let active = members(after, |report| report.is_some_and(|it| it.is_active)).len();
     if active < after.threshold.into() {
         return Err(Failure::failed(format!(
-            "chain {chain} is active on {active} cosigners, and {} are needed",
+            "chain {chain} is active on too few cosigners ({active} active, {} needed)",
             after.threshold
         )));
     }
-    print(&format!("chain {chain} is resumed: heights above {above} are signed\n"))
+    print(&format!("chain {chain} is resumed: heights above {above} will be signed\n"))
 }

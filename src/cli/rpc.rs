@@ -50,7 +50,8 @@ impl TypedValueParser for UrlParser {
     }
 }
 
-pub(super) const NEW_CHAIN_HELP: &str = "The RPC of a node of the chain, with which the cosigners notice another signer of the key; may be repeated";
+pub(super) const NEW_CHAIN_HELP: &str = "Watch the chain at this node RPC URL to detect another \
+     signer of the key (repeatable)";
 
 /// `--rpc` of the commands that add a chain.
 #[derive(Debug, clap::Args)]
@@ -108,7 +109,7 @@ impl Chain {
             nodes.and_then(|nodes| most_current(nodes, |node| node.status.latest, is_usable));
 
         note(format_args!(
-            "waiting until {QUIET_BLOCKS} new blocks in a row have no vote of this validator"
+            "waiting for {QUIET_BLOCKS} new blocks in a row without a vote from this validator"
         ));
         let latest = async { quiet_height(node?, started_at).await }.await;
         // The open height, and one more for a node that is a block behind.
@@ -140,7 +141,7 @@ async fn quiet_height(mut node: Node, started_at: SystemTime) -> Result<i64, Rpc
         for (height, commit) in commits {
             if commit?.ok_or(RpcError::Pruned)?.in_block.is_some() {
                 note(format_args!(
-                    "block {height} has a vote of this validator: another signer is still running"
+                    "block {height} has a vote from this validator: another signer is still running"
                 ));
                 quiet_since = quiet_since.max(height);
             }
@@ -153,7 +154,9 @@ async fn quiet_height(mut node: Node, started_at: SystemTime) -> Result<i64, Rpc
                     return Ok(node.reader.status().await?.latest.max(latest));
                 }
                 Ok(Some(vote)) => {
-                    note(format_args!("the open height has a vote of this validator, at {vote}"));
+                    note(format_args!(
+                        "this validator has voted at {vote}, in the height that is being decided"
+                    ));
                     quiet_since = latest;
                 }
                 Err(error) => return Err(error),
@@ -175,8 +178,8 @@ fn check_following(node: &Node) -> Result<(), RpcError> {
     }
 }
 
-const HALTED: &str = "its node has no new block for two minutes. If it is stuck, name another with --rpc; if the chain has halted, see \
-                      docs/chain-halts.md";
+const HALTED: &str = "the node has had no new block for two minutes. If the node is stuck, choose \
+     another node with --rpc. If the chain has halted, see docs/chain-halts.md";
 
 pub(super) fn run_requests<T>(
     requests: impl Future<Output = Result<T, Failure>>,
@@ -194,8 +197,8 @@ pub(super) fn check_unreached(
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "the chain has reached height {}, and the other signer may have signed there: give {flag} some blocks above that. \
-         Nothing was changed",
+        "the chain has reached height {}, and the other signer may have signed at that height. Set \
+         {flag} a few blocks higher than that. Nothing was changed",
         status.latest.saturating_add(1)
     )))
 }
@@ -211,8 +214,9 @@ pub(super) fn check_near(
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "height {height} is {ahead} blocks ahead of the chain, which is at {}. Nothing would be signed until then, and \
-         that cannot be undone. If you mean it, {otherwise}. Nothing was changed",
+        "height {height} is {ahead} blocks ahead of the chain, which is at height {}. The \
+         validator would sign nothing until then, and this cannot be undone. If the height is \
+         correct, {otherwise}. Nothing was changed",
         status.latest
     )))
 }
@@ -220,8 +224,8 @@ pub(super) fn check_near(
 pub(super) fn warn_if_stuck(status: &NodeStatus) {
     if let Some(age) = status.stuck_for(SystemTime::now()) {
         note(format_args!(
-            "WARNING: the newest block of that node is {} minutes old. Unless the chain has halted, the node is stuck and \
-             does not show later votes",
+            "WARNING: the RPC node's latest block is {} minutes old. Unless the chain has halted, \
+             the node is stuck and cannot show later votes.",
             age.as_secs() / 60
         ));
     }

@@ -20,10 +20,10 @@ pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {
     let socket = socket.display();
     Failure::failed(match why.kind() {
         io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => format!(
-            "no node listens at {socket}: {why}. `cosigner status` shows whether it runs; if it does, its log says why it \
-             does not listen there"
+            "no cosigner is listening at {socket}: {why}. Run `cosigner status` to see whether it \
+             is running. If it is, its log says why it could not open the socket"
         ),
-        _ => format!("the node gives no answer at {socket}: {why}. {hint}"),
+        _ => format!("the cosigner did not answer at {socket}: {why}. {hint}"),
     })
 }
 
@@ -31,15 +31,16 @@ pub(super) fn no_reply(home: &Home, why: &io::Error, hint: &str) -> Failure {
 pub(super) fn unfit(why: String) -> Failure {
     match Refusal::from_control_socket(&why) {
         Refusal::UnknownRequest => Failure::failed(
-            "the running node is of an earlier release, which does not know this: restart it with this program",
+            "the running cosigner is an older release that does not support this command. Restart \
+             it with this binary",
         ),
-        Refusal::Rejected => Failure::usage(why),
+        Refusal::AwaitsOperator | Refusal::Rejected => Failure::usage(why),
     }
 }
 
 /// Asks the running node.
 pub(super) fn ask(home: &Home, request: &ControlRequest) -> Result<ControlReply, Failure> {
-    ask_or_say(home, request, "Its log shows what it does")
+    ask_or_say(home, request, "Check its log")
 }
 
 /// The same, with what is to be said if it does not answer.
@@ -60,8 +61,8 @@ pub(super) fn change_in_node(home: &Home, request: &ControlRequest) -> Result<bo
     let reply = ask_node(home, request).map_err(|why| {
         let socket = home.control_socket();
         Failure::failed(format!(
-            "a process uses this home, but does not answer at {}: {why}. Run this again when the node runs, or when it \
-             is stopped",
+            "a process is using this home directory but did not answer at {}: {why}. Try again \
+             once the cosigner has fully started or stopped",
             socket.display()
         ))
     })?;
@@ -69,14 +70,14 @@ pub(super) fn change_in_node(home: &Home, request: &ControlRequest) -> Result<bo
         ControlReply::Changed { changed } => Ok(changed),
         ControlReply::Unfit { why } => Err(Failure::usage(why)),
         ControlReply::Failed { why } => Err(Failure::failed(why)),
-        other => Err(Failure::failed(format!("the node gives another answer: {other:?}"))),
+        other => Err(Failure::failed(format!("unexpected reply from the cosigner: {other:?}"))),
     }
 }
 
 /// Where to ask.
 #[derive(Debug, clap::Args)]
 pub(super) struct RunningArgs {
-    /// Where the node serves its status, if it was started with this flag or variable
+    /// Query this address, if the cosigner was started with this flag or environment variable
     #[arg(long, env = "COSIGNER_OPS_LISTEN", value_name = "ADDR")]
     ops_listen: Option<OpsListen>,
 }
@@ -93,15 +94,17 @@ impl Running {
             Some(OpsListen(address)) => address,
             None => home.settings(&Overrides::default())?.ops_listen,
         };
-        let off = "[ops] listen is switched off in this home, so its node serves no status";
+        let off =
+            "[ops] listen is disabled in cosigner.toml, so this cosigner does not serve its status";
         Ok(Self { address: address.ok_or_else(|| Failure::usage(off))? })
     }
 
     pub(super) fn get(&self, path: &str) -> Result<String, Failure> {
         get_local(self.address, path).map_err(|error| match error {
-            LocalError::BadRequest(refusal) => {
-                Failure::failed(format!("the running node says: {}", refusal.trim_end()))
-            }
+            LocalError::BadRequest(refusal) => Failure::failed(format!(
+                "the running cosigner rejected the request: {}",
+                refusal.trim_end()
+            )),
             other => self.no_answer(&other),
         })
     }
@@ -120,8 +123,8 @@ impl Running {
 
     fn no_answer(&self, why: &dyn Display) -> Failure {
         Failure::failed(format!(
-            "no answer from http://{} ([ops] listen): {why}; \
-             this node is not running, or it was started with another --ops-listen",
+            "no answer from http://{} ([ops] listen): {why}. The cosigner is not running, or it \
+             was started with a different --ops-listen",
             self.address
         ))
     }

@@ -16,13 +16,13 @@ use crate::keystore::ShareFileError;
 use super::failure::{Exit, Failure};
 pub(super) use passphrase::PassphraseArgs;
 
-/// Move one chain's share in an encrypted file, or put the key together again
+/// Import or export a chain's share, or combine shares into the whole key
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "\
 Example:
   cosigner share import --home /var/lib/cosigner cosigner-1.share
 
-The files are written by `cosigner split-key --members` and `cosigner share export`.")]
+Share files are written by `cosigner split-key --members` and `cosigner share export`.")]
 pub(super) enum ShareCommand {
     Import(import::Args),
     Export(export::Args),
@@ -62,7 +62,7 @@ fn write(path: &Path, content: &[u8]) -> Result<(), Failure> {
 
 fn exists(path: &Path) -> Failure {
     Failure::refused(format!(
-        "{} exists already, and secrets are never overwritten: give another --out",
+        "{} already exists, and secrets are never overwritten. Choose a different --out",
         path.display()
     ))
 }

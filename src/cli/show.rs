@@ -9,10 +9,10 @@ use super::overrides::OverrideArgs;
 use super::{Failure, variables};
 use crate::home::Home;
 
-/// Print each setting with its value and where that comes from
+/// Print each setting with its value and source
 ///
-/// A flag wins over a COSIGNER_… variable of the same name, that over cosigner.toml, that over the
-/// default. Changes nothing, and works while the node runs. A PIN is not shown.
+/// The order of precedence is flags, COSIGNER_… environment variables, cosigner.toml, then
+/// defaults. PINs are hidden. Changes nothing, and works while the cosigner is running.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -31,17 +31,19 @@ use report::tolerance;
 
 /// Split a validator's key among cosigners
 ///
-/// Reads CometBFT's priv_validator_key.json and writes OUT/cosigner-1 … OUT/cosigner-n, each a
-/// complete home, ready to copy to its machine and start. Any T of the n cosigners can sign; T-1 of them
-/// learn nothing about the key. Every set of T is tested before anything is written. Existing files are
-/// never overwritten.
+/// Reads CometBFT's priv_validator_key.json and writes OUT/cosigner-1 … OUT/cosigner-n. Each is a
+/// complete home directory, ready to copy to its machine and start. Any T of the n cosigners can
+/// sign, and T-1 of them learn nothing about the key. Every set of T shares is tested before
+/// anything is written. Existing files are never overwritten.
 ///
-/// --members splits the key of another chain among the members of an existing cluster: it writes a file for each, encrypted with a
-/// passphrase, for `cosigner share import` beside its running node. --join writes into their homes instead, if all of them are
-/// stopped and on this machine.
+/// To add a chain to an existing cluster, use --members. It writes one passphrase-encrypted file
+/// per cosigner, which you load with `cosigner share import` while the cosigner is running. If all
+/// cosigners are stopped and their home directories are on this machine, --join updates those
+/// directly.
 ///
-/// Run it on a machine without a network, or on the validator. With --state-later the old signer goes on while the
-/// cosigners are set up, until `cosigner begin`.
+/// Run this command on an offline machine, or on the node's machine. With --state-later, the old
+/// signer keeps signing while you set up the cosigners. Stop it before you activate the key with
+/// `cosigner begin`.
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("among").required(true), after_help = "\
 Examples:
@@ -56,18 +58,18 @@ Examples:
   cosigner split-key --key-file priv_validator_key.json --chain-id osmosis-1 --threshold 2 \\
       --join home-1 home-2 home-3 --never-signed
 
-2-of-3 continues to sign while any one cosigner is down, 3-of-5 while any two are.
-More than half is always needed: with 2 of 4, two separate pairs could sign two different blocks.")]
+A 2-of-3 cluster keeps signing with any one cosigner offline, and 3-of-5 with any two. The
+threshold must be more than half: with 2-of-4, two separate pairs could sign different blocks.")]
 pub(super) struct Args {
-    /// The validator's priv_validator_key.json, or a tmkms softsign key
+    /// Read the key from this priv_validator_key.json or tmkms softsign key file
     #[arg(long, value_name = "FILE")]
     key_file: PathBuf,
     #[command(flatten)]
     chain: ChainArgs,
-    /// How many cosigners sign together; more than half
+    /// Require T cosigners for a signature; must be more than half
     #[arg(long, value_name = "T")]
     threshold: u16,
-    /// A cosigner, as the others reach it; once for each, 2 to 15
+    /// Add a cosigner at the address where the others can reach it; repeat for 2 to 15 cosigners
     #[arg(
         long = "cosigner",
         value_name = "HOST:PORT",
@@ -76,15 +78,15 @@ pub(super) struct Args {
         conflicts_with_all = ["join", "members"]
     )]
     cosigners: Vec<HostPort>,
-    /// The homes of all members of an existing cluster, stopped: adds the chain to them. After a failure run
-    /// the same command again: it continues where it stopped
+    /// Add the chain to the home directories of all cosigners of a stopped cluster. After a
+    /// failure, run the same command again to continue
     #[arg(long, value_name = "HOME", num_args = 1.., group = "among", conflicts_with_all = ["members", "out"])]
     join: Vec<PathBuf>,
-    /// cluster.toml of a cluster whose homes are on other machines: writes OUT/cosigner-1.share … for
-    /// `cosigner share import` there
+    /// Split the key for the existing cluster that this cluster.toml describes. Writes
+    /// OUT/cosigner-1.share … for `cosigner share import`
     #[arg(long, value_name = "CLUSTER_TOML", group = "among")]
     members: Option<PathBuf>,
-    /// Where the homes, or with --members the shares' files, are written
+    /// Write the home directories (with --members, the share files) to this directory
     #[arg(long, value_name = "DIR", default_value = "shares")]
     out: PathBuf,
     #[command(flatten)]
@@ -104,14 +106,15 @@ pub(super) fn run(args: &Args) -> Result<(), Failure> {
 fn new_homes(args: &Args) -> Result<String, Failure> {
     let mut warnings = Vec::new();
     let n = args.cosigners.len();
-    let threshold = threshold(args, n, &format!("with {n} times --cosigner"))?;
+    let threshold = threshold(args, n, &format!("with {n} cosigner(s)"))?;
     if n == 1 {
         return Err(Failure::usage(
-            "one --cosigner would hold the whole key; name at least two, three for a key that survives the loss of one. \
-             A node that signs alone with a whole key is made by `cosigner init`",
+            "a single cosigner would hold the whole key. Pass --cosigner at least twice, or three \
+             times to survive the loss of one cosigner. For a standalone signer with a whole key, \
+             use `cosigner init`",
         ));
     }
-    let both = "whoever breaks in there has both shares";
+    let both = "an attacker who compromises it gets both shares";
     let cosigners = cosigners(&args.cosigners, both, &mut warnings)?;
     check_out(&args.out)?;
     let (key, seed) = read_key(args, &mut warnings)?;
@@ -139,7 +142,7 @@ fn deal_and_prove(
             let percent = (done * 100).checked_div(all).unwrap_or(100);
             if done == all || percent >= shown + 10 {
                 shown = percent;
-                let _ = writeln!(err, "tried out {done} of {all} sets of cosigners: each can sign");
+                let _ = writeln!(err, "tested {done} of {all} sets of cosigners: all can sign");
             }
         });
     let (public_key, shares) = shares.map_err(Failure::failed)?;
@@ -157,33 +160,34 @@ fn join(args: &Args) -> Result<String, Failure> {
     let members: BTreeSet<MemberId> =
         homes.first().map(|home| home.list.members().keys().copied().collect()).unwrap_or_default();
     let n = members.len();
-    let threshold = threshold(args, n, &format!("in a cluster of {n} members"))?;
+    let threshold = threshold(args, n, &format!("in a cluster of {n} cosigners"))?;
     let deal = || deal_and_prove(&key, &seed, threshold, &members);
     let home_lines = add_to_all(&homes, &key, Some(threshold), &warnings, deal)?;
     let signed = match key.record.mark() {
-        Some(_) => "It must not sign from the moment its state file was taken on.",
+        Some(_) => "It must not have signed anything above the state that you provided.",
         None => "It must not have signed anything for this chain.",
     };
     let validators = match args.chain.validators.as_slice() {
-        [] => "Add a [[validator]] to the cosigner.toml of each, see the comment there.",
-        _ => "The validators are at the end of each cosigner.toml.",
+        [] => "Add a [[validator]] table to each cosigner.toml, as the comment in that file shows.",
+        _ => "The [[validator]] tables are at the end of each cosigner.toml.",
     };
     let steps = next_steps(&[
-        stop_step(&key, format!("Stop the validator that has used this key. {signed}")),
+        stop_step(&key, format!("Stop the node or signer that has used this key. {signed}")),
         validators.to_owned(),
         on_each_machine("--home HOME"),
         format!(
-            "{}Set priv_validator_laddr in the validator's config.toml, and start it.",
+            "{}Set priv_validator_laddr in the node's config.toml, and start the node.",
             begin_step(&key)
         ),
         keep_key_file_step(&args.chain.chain_id).unwrap_or_else(|| {
-            "Keep one copy of the key file offline, and remove it from the validator and from here."
+            "Keep one copy of the key file offline. Delete it from the node and from this machine."
                 .to_owned()
         }),
     ]);
     Ok(format!(
-        "{}threshold   {}\n{home_lines}{steps}\
-         The other chains of these homes are as before. Run `cosigner backup` for each home.\n",
+        "{}threshold   {}\n\
+         {home_lines}{steps}Other chains are unchanged. Run `cosigner backup` for each home \
+         directory.\n",
         key_heading(&key, true),
         tolerance(threshold)
     ))
@@ -204,12 +208,12 @@ fn read_key<'a>(
     warnings: &mut Vec<String>,
 ) -> Result<(NewKey<'a>, Zeroizing<[u8; 32]>), Failure> {
     let shown = args.key_file.display();
-    let failed =
-        |why: io::Error| Failure::usage(format!("--key-file {shown}: cannot be read: {why}"));
+    let failed = |why: io::Error| Failure::usage(format!("cannot read --key-file {shown}: {why}"));
     let file = fs::File::open(&args.key_file).map_err(failed)?;
     if let Some(mode) = exposed(&file).map_err(failed)? {
         warnings.push(format!(
-            "{shown} has mode {mode:04o}: others on this machine may have read the key"
+            "{shown} has permissions {mode:04o}, so other users of this machine may have read the \
+             key"
         ));
     }
     // With more capacity than can be read: growing would leave copies behind.

@@ -27,21 +27,22 @@ const MOST_FILES: u64 = 4096;
 /// How long a start waits for another process to let the home go.
 const COMMAND_ENDS: Duration = Duration::from_secs(2);
 
-/// Run the node until SIGTERM or SIGINT
+/// Run the cosigner until SIGTERM or SIGINT
 ///
-/// Checks the home, connects to the validators and the other cosigners, and signs. When it is stopped, it
-/// finishes what it is signing first. SIGHUP does what `cosigner reload` does.
+/// Checks the home directory, connects to the nodes and the other cosigners, and signs. On
+/// shutdown, it first finishes the signatures in progress. SIGHUP has the same effect as `cosigner
+/// reload`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner start --home /var/lib/cosigner
   cosigner start --validator tcp://10.0.0.1:26659 --log-level debug
 
-Flags win over COSIGNER_… variables of the same name, those over cosigner.toml.")]
+Flags override COSIGNER_… environment variables, which override cosigner.toml.")]
 pub(super) struct Args {
     #[command(flatten)]
     overrides: OverrideArgs,
-    /// End at once when the process with this number ends, which has started this one
+    /// Exit immediately when the parent process with this PID exits
     #[arg(long, value_name = "PID", hide = true)]
     ends_with_parent: Option<i32>,
     /// Only check that this key can be used, as a running cosigner does before a reload
@@ -91,20 +92,22 @@ fn start(home: &Home, origin: &mut Origin) -> Result<(), Failure> {
     if let Err(why) = lock_memory() {
         warn!(
             %why,
-            "the memory of this process, and so its share or key, can be swapped to the disk: set LimitMEMLOCK=infinity in \
-             its unit (Docker: --ulimit memlock=-1; Kubernetes: the same for the container runtime of the machine)"
+            "could not lock memory, so the share or key may be swapped to disk. Set \
+             LimitMEMLOCK=infinity in the systemd unit (Docker: --ulimit memlock=-1; Kubernetes: \
+             set the same limit for the host's container runtime)"
         );
     }
     if let Err(most) = allow_files() {
         warn!(
             most,
-            "this process may open too few files: set LimitNOFILE=1024 in its unit (a container: --ulimit nofile=1024)"
+            "the open file limit is too low. Set LimitNOFILE=1024 in the systemd unit (containers: \
+             --ulimit nofile=1024)"
         );
     }
     let loaded = load_when_free(home, &settings)?;
     // Only now: keys/ is whole, and nobody else uses this home.
     if let Err(why) = remove_former(&home.keys()) {
-        warn!(%why, "`cosigner keys` was interrupted, and what it left could not be removed");
+        warn!(%why, "could not remove the files left by an interrupted `cosigner keys` command");
     }
     Ok(node::run(loaded, origin)?)
 }
@@ -126,8 +129,9 @@ fn load_when_free(home: &Home, settings: &Settings) -> Result<Loaded, LoadError>
 fn left_out(home: &Home, why: ConfigError) -> Result<Settings, Failure> {
     if matches!(why, ConfigError::NoChain { .. }) && home.state().exists() && leave_out_all(home)? {
         return Err(Failure::usage(format!(
-            "{why}. The chains that were served here count as handed over to another signer: if they come back, `cosigner state raise` \
-             or `cosigner state import` has to say what was signed since"
+            "{why}. The chains that this signer served are now marked as handed over to another \
+             signer. If you add one back, record what was signed in the meantime with `cosigner \
+             state import` or `cosigner state raise`"
         )));
     }
     Err(why.into())

@@ -27,9 +27,10 @@ pub(super) use export::{hand_over, open_current, signed_elsewhere};
 pub(super) use import::{Program, read_state_file};
 pub(super) use state_path::check_chain;
 
-/// The watermark: the highest height, round and step that this cosigner has agreed to sign
+/// Show or change the watermark (last sign state)
 ///
-/// Stop the node first, for every command but `show`.
+/// The watermark is the highest height, round and step that this cosigner has agreed to sign. It
+/// prevents double signing. Stop the cosigner before you run any of these commands except `show`.
 #[derive(Debug, clap::Subcommand)]
 #[command(after_help = "Example:\n  cosigner state show --home /var/lib/cosigner")]
 pub(super) enum StateCommand {
@@ -44,28 +45,34 @@ pub(super) enum StateCommand {
     Rejoin(rejoin::Args),
 }
 
-/// Show every watermark of this home
+/// Show all watermarks in the home directory
 ///
-/// Changes nothing, and works while the node runs. `21000008/0/3` is height, round and step: 1 a proposal,
-/// 2 a prevote, 3 a precommit. `21000000/max` means all of that height, in any round. If it is
-/// "not known what was signed there", that step is never signed again.
+/// This command changes nothing, and works while the cosigner is running.
+///
+/// `21000008/0/3` is height/round/step. Step 1 is a proposal, 2 a prevote and 3 a precommit.
+/// `21000000/max` covers every round of that height. "signed content unknown" means that the
+/// cosigner never signs that step again, not even to repeat the same vote.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner state show --home /var/lib/cosigner
   cosigner state show --json")]
 pub(super) struct ShowArgs {
-    /// As JSON, one object per chain and key
+    /// Print JSON, with one object per chain and key
     #[arg(long)]
     json: bool,
 }
 
-/// Create the watermark of a chain that has none in this home
+/// Create a missing watermark
 ///
-/// A missing watermark is never replaced by an empty one: you have to say where the chain is. With
-/// --height H nothing at or below H is ever signed. Give a height that the chain has not reached, some blocks
-/// above its latest one: this key may have signed at the next height already. The cosigner signs again as
-/// soon as the chain is above H, so stop every other signer of the key for good first. An existing watermark is never replaced.
+/// The cosigner never replaces a missing watermark with an empty one, so you must give the height.
+/// With --height H, it never signs at or below H. Choose a height that the chain has not reached, a
+/// few blocks above the latest block, because the key may already have signed at the next height.
+///
+/// Permanently stop every other signer of the key first. The cosigner starts signing as soon as the
+/// chain passes H.
+///
+/// This command never overwrites an existing watermark.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -73,17 +80,17 @@ Examples:
   cosigner state init --home /var/lib/cosigner --chain-id cosmoshub-4 --height 21000000
   cosigner state init --chain-id devnet-1 --never-signed
 
-Stop the node first.",
+Stop the cosigner first.",
     group = clap::ArgGroup::new("floor").required(true)
 )]
 pub(super) struct InitArgs {
-    /// The chain; may be left out if this home has only one
+    /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Nothing at or below this height is signed, in any round
+    /// Sign nothing at or below this height, in any round
     #[arg(long, value_name = "H", group = "floor", value_parser = height)]
     height: Option<Height>,
-    /// This key has never signed anything for this chain, anywhere
+    /// Declare that this key has never signed for this chain, on any signer
     #[arg(long, group = "floor")]
     never_signed: bool,
 }
@@ -107,8 +114,9 @@ fn show(home: &Home, json: bool, is_older: bool) -> Result<(), Failure> {
     // Whoever reads that a key waits, or how far it has signed, may start another signer on it.
     if is_older {
         super::note(format_args!(
-            "WARNING: this disk has gone back in time. This node has begun or signed more than is shown: let no other signer go on \
-             from it. `cosigner doctor` says what to do"
+            "WARNING: this disk was rolled back, so the state below is stale. This cosigner may \
+             have been activated or may have signed since. Do not start another signer from this \
+             state. Run `cosigner doctor` for the next steps."
         ));
     }
     let keys: BTreeMap<KeyId, PublicKey> = match consensus_keys(home) {
@@ -203,7 +211,7 @@ pub(super) fn described(mark: Option<&Mark>) -> String {
     let text = words(mark.map(Mark::hrs));
     match mark {
         Some(mark) if mark.fields().is_none() && !is_floor(mark.hrs()) => {
-            format!("{text}, not known what was signed there")
+            format!("{text}, signed content unknown")
         }
         _ => text,
     }
@@ -235,9 +243,9 @@ fn key_of<'c>(
     keys.get_key_value(chain).ok_or_else(|| {
         let mut unknown = unknown_chain(chain, keys.keys());
         if taken.state.is_none() {
-            unknown
-                .message
-                .push_str(". If it was taken out, put its [[chain]] back into cosigner.toml first");
+            unknown.message.push_str(
+                ". If the chain was removed, first add its [[chain]] table back to cosigner.toml",
+            );
         }
         unknown
     })
@@ -277,24 +285,29 @@ fn if_member<'t>(taken: &TakenState, text: &'t str) -> &'t str {
 }
 
 /// What is said of a chain that another signer may have signed for since.
-pub(super) const TAKEN_BACK: &str = "WARNING: the chain was handed over to another signer, and is taken back now. If that signer still runs, \
-     do not start this cosigner with the chain: take it out of cosigner.toml, and start once without it, even if no chain is left.";
+pub(super) const TAKEN_BACK: &str = "WARNING: this chain was handed over, staged or suspended, and \
+     is now active. If another signer is still running, starting this cosigner can cause a \
+     DOUBLE SIGN. In that case, remove the chain from cosigner.toml and start the cosigner once \
+     without it, even if no chain is left.";
 
 /// What is said of a watermark that is made in the place of one that may have known of another signer.
-const MAY_BE_ELSEWHERE: &str = "WARNING: if another signer has this chain now, because it has taken over or has not stopped yet, both would \
-     sign: this watermark does not know of it. Then take the chain out of cosigner.toml, and start once without it, even if no chain is left.";
+const MAY_BE_ELSEWHERE: &str = "WARNING: this watermark has no record of any other signer. If \
+     another signer has taken over this chain or has not stopped yet, starting this cosigner can \
+     cause a DOUBLE SIGN. In that case, remove the chain from cosigner.toml and start the cosigner \
+     once without it, even if no chain is left.";
 
 pub(super) const AWAITS_BEGIN: &str =
-    "nothing is signed before `cosigner begin` says what the old signer has signed";
+    "nothing is signed until you activate the key with `cosigner begin`";
 
 const SUSPENDED: &str =
-    "the chain has a vote there that the cosigners have no record of; see `cosigner resume --help`";
+    "that block has a vote that the cosigners have no record of. See `cosigner resume --help`";
 
-const HANDED_OVER: &str = "handed over to another signer: nothing is signed before `cosigner state raise` or `cosigner state import` \
-     says what was signed since";
+const HANDED_OVER: &str = "handed over to another signer. Nothing is signed until you record what \
+     was signed since, with `cosigner begin`, `cosigner state import` or `cosigner state raise`";
 
 /// What comes after a command that has written a member's watermark.
-const ASKS_NEXT: &str = "The next start of this cosigner asks the others, as after a reboot: enough of them must be up then.\n";
+const ASKS_NEXT: &str = "At its next start, this cosigner runs state recovery, as after a reboot. \
+     Enough other cosigners must be online then.\n";
 
 /// Opens the disk for a command that writes to it, and warns if a boot record is out of its reach.
 pub(super) fn open_disk<'t>(
@@ -308,9 +321,10 @@ pub(super) fn open_disk<'t>(
     Ok(disk)
 }
 
-const WITNESS_IS_ELSEWHERE: &str = "cosigner: the witness that the last start of this cosigner had is not here. If it runs in a container that \
-     mounts a directory for it, give that mount and RUNTIME_DIRECTORY to this command, too. Otherwise an image of this disk from before \
-     this command counts as current until the machine is rebooted.";
+const WITNESS_IS_ELSEWHERE: &str = "cosigner: cannot find the boot record of this cosigner's last \
+     start. If the cosigner runs in a container with a mount for the boot record, give this \
+     command the same mount and RUNTIME_DIRECTORY. Otherwise a disk image taken before this \
+     command is accepted as current until the machine reboots.";
 
 fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
     let taken = take_state(home)?;
@@ -331,15 +345,16 @@ fn init(home: &Home, args: &InitArgs) -> Result<(), Failure> {
     super::network::warn_of_limits(chain);
     super::warn(&super::network::setting_warnings(&taken.settings.chains));
     let at = match args.height {
-        Some(height) => format!("nothing at or below height {height} will be signed"),
-        None => "never signed: the first signature may be at any height".to_owned(),
+        Some(height) => format!("this cosigner will sign nothing at or below height {height}"),
+        None => "marked as never signed, so this cosigner may sign at any height".to_owned(),
     };
     let ceiling = if taken.state.is_none() { SET_CEILING_AGAIN } else { "" };
-    super::print(&format!("chain {chain}: {at}, by this cosigner\n{MAY_BE_ELSEWHERE}\n{ceiling}"))
+    super::print(&format!("chain {chain}: {at}\n{MAY_BE_ELSEWHERE}\n{ceiling}"))
 }
 
 /// Of a watermark that a node alone has made anew.
-const SET_CEILING_AGAIN: &str = "If another signer takes over at some height, set the ceiling (again): `cosigner state ceiling`.\n";
+const SET_CEILING_AGAIN: &str = "If another signer is due to take over at a set height, set the \
+     ceiling (again) with `cosigner state ceiling --height N`.\n";
 
 /// This machine's wall clock.
 pub(super) fn now() -> UnixMillis {
@@ -351,7 +366,8 @@ pub(super) fn height(text: &str) -> Result<Height, String> {
     match text.parse::<i64>().map(Height::new) {
         Ok(Ok(height)) if height.get() > 0 => Ok(height),
         _ => Err(format!(
-            "a height is a number from 1 to {}, in digits alone; a key that never signed has --never-signed",
+            "a height must be a number from 1 to {}, in digits only. If the key has never signed, \
+             use --never-signed where the command offers it",
             i64::MAX
         )),
     }
@@ -363,12 +379,12 @@ const LONGEST_ANSWER_BYTES: u64 = 256;
 /// Says what will happen, and reads a line of standard input, which must be the word. Nothing happens if nobody can read that.
 pub(in crate::cli) fn confirm(what: Arguments<'_>, expected: &str) -> Result<(), Failure> {
     io::stderr().write_fmt(what).map_err(|why| {
-        Failure::failed(format!("standard error cannot be written: {why}; nothing was changed"))
+        Failure::failed(format!("cannot write to standard error: {why}. Nothing was changed"))
     })?;
     let mut answer = Vec::new();
     let mut input = io::stdin().lock().take(LONGEST_ANSWER_BYTES);
     input.read_until(b'\n', &mut answer).map_err(|why| {
-        Failure::failed(format!("standard input cannot be read: {why}; nothing was changed"))
+        Failure::failed(format!("cannot read standard input: {why}. Nothing was changed"))
     })?;
     let typed = answer.strip_suffix(b"\n").unwrap_or(&answer);
     if typed.strip_suffix(b"\r").unwrap_or(typed) == expected.as_bytes() {
@@ -376,6 +392,6 @@ pub(in crate::cli) fn confirm(what: Arguments<'_>, expected: &str) -> Result<(),
     } else {
         // Without an answer, the prompt's line has not ended.
         crate::cli::note(format_args!(""));
-        Err(Failure::refused(format!("what was typed is not {expected}; nothing was changed")))
+        Err(Failure::refused(format!("the answer was not `{expected}`. Nothing was changed")))
     }
 }

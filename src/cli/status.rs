@@ -22,10 +22,10 @@ const MAX_DETAILED_CHAINS: usize = 3;
 /// Time between two looks of `--watch`.
 const WATCH_EVERY: Duration = Duration::from_secs(1);
 
-/// Show the cluster as this node sees it
+/// Show the status of this cosigner and its cluster
 ///
-/// Shows the members, the leader, what is wrong or pending, and the chains, those with problems first.
-/// Asks the running node at its [ops] listen address.
+/// Shows the cosigners, the leader, findings, pending actions and the chains. Chains with problems
+/// come first. Queries the running cosigner at its [ops] listen address.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -34,13 +34,13 @@ Examples:
   cosigner status --watch
   cosigner status --json")]
 pub(super) struct Args {
-    /// Print the node's /status as it is
+    /// Print the raw JSON from /status
     #[arg(long)]
     json: bool,
-    /// Show the details of this chain only [default: those of all, if there are at most three]
+    /// Show details for this chain only [default: all chains, if there are at most three]
     #[arg(long, value_name = "CHAIN", value_parser = chain_id, conflicts_with = "json")]
     chain_id: Option<ChainId>,
-    /// Print it again every second
+    /// Refresh the output every second
     #[arg(long, conflicts_with = "json")]
     watch: bool,
     #[command(flatten)]
@@ -69,7 +69,7 @@ fn screen(status: &Status, chain: Option<&ChainId>) -> Result<String, Failure> {
     let is_served = |id: &ChainId| status.chains.iter().any(|served| served.id == id.as_str());
     match chain {
         Some(id) if !is_served(id) => Err(Failure::usage(format!(
-            "this cosigner does not serve chain {id}; see `cosigner chain list`"
+            "this cosigner does not serve chain {id}. Run `cosigner chain list` to see its chains"
         ))),
         _ => Ok(Screen { status, chain }.to_string()),
     }
@@ -99,7 +99,7 @@ impl Display for Screen<'_> {
         let ready = if status.ready { "ready".to_owned() } else { status.not_ready.join(" ") };
         let Status { version, node_id, role, .. } = status;
         if status.members.is_empty() {
-            writeln!(out, "cosigner {version}  signs alone  {ready}")?;
+            writeln!(out, "cosigner {version}  standalone  {ready}")?;
         } else {
             writeln!(out, "cosigner {version}  member {node_id} ({role})  {ready}")?;
             members(status, out)?;
@@ -192,8 +192,8 @@ fn members(status: &Status, out: &mut Formatter<'_>) -> fmt::Result {
     writeln!(out, "{:<8}{:<28}{:<12}{:>9}", "MEMBER", "ADDRESS", "LINK", "RTT ms")?;
     for member in &status.members {
         let link = match (member.id == status.node_id, member.connected) {
-            (true, _) => "this one",
-            (false, true) if member.proven == Some(false) => "up, waits",
+            (true, _) => "local",
+            (false, true) if member.proven == Some(false) => "recovering",
             (false, true) => "up",
             (false, false) if member.refusal.is_some() => "refused",
             (false, false) => "down",

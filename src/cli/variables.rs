@@ -30,10 +30,10 @@ fn sentences(set: impl Iterator<Item = String>, known: &BTreeSet<String>) -> Vec
         set.filter(|name| name.starts_with(PREFIX) && !known.contains(name)).collect();
     let names = || known.iter().map(String::as_str);
     let sentence = |name: String| match nearest(&name, names()) {
-        Some(meant) => format!("{name} is set, and nothing reads it: did you mean {meant}?"),
+        Some(meant) => format!("{name} is set but not recognized: did you mean {meant}?"),
         None => {
             let all: Vec<&str> = names().collect();
-            format!("{name} is set, and nothing reads it; there are {}", all.join(", "))
+            format!("{name} is set but not recognized. Known variables: {}", all.join(", "))
         }
     };
     unread.into_iter().map(sentence).collect()

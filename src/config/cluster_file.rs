@@ -81,8 +81,8 @@ pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
     let version = *raw.version.get_ref();
     if version != VERSION {
         return Err(lines.line(&raw.version).refuse(format_args!(
-            "unknown version {version} (this release reads version {VERSION}); use the release that wrote this \
-             file, or a later one"
+            "unknown version {version} (this release reads version {VERSION}). Use the release \
+             that wrote this file, or a later one"
         )));
     }
     let members: Vec<Member> = raw
@@ -108,7 +108,7 @@ pub fn parse_cluster(text: &str, file: &Path) -> Result<Cluster, ConfigError> {
     };
     cluster.map_err(|why| {
         let problem =
-            format!("{why}; copy the file from another member: all members have the same file");
+            format!("{why}. Copy the file from another cosigner; it is the same on all of them");
         ConfigError::in_file(file, problem)
     })
 }
@@ -278,7 +278,7 @@ mod tests {
                 assert_eq!(parse_cluster(&other, Path::new("cluster.toml")).unwrap(), whole);
                 let refused = refusal(&text.replace("ml_dsa_65", "secp256k1"));
                 assert!(
-                    refused.contains("secp256k1 public key has 33 bytes, not 1952"),
+                    refused.contains("secp256k1 public keys have 33 bytes, not 1952"),
                     "{refused}"
                 );
                 assert!(refusal(&text.replace("ml_dsa_65", "rsa")).contains("found \"rsa\""));
@@ -303,7 +303,7 @@ mod tests {
     fn refuses_a_threshold_that_allows_two_signatures() {
         let text = render_cluster(&cluster()).replace("threshold = 2", "threshold = 1");
         let refused = refusal(&text);
-        assert!(refused.contains("1 of 3 is unsafe"), "{refused}");
+        assert!(refused.contains("1-of-3 threshold is unsafe"), "{refused}");
         let line = text.lines().position(|line| line == "threshold = 1").unwrap() + 1;
         assert!(refused.starts_with(&format!("cluster.toml:{line}: ")), "{refused}");
     }

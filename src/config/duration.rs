@@ -38,7 +38,8 @@ impl FromStr for GiveUp {
         }
         let form = || {
             ValueError::new(format!(
-                "{text:?} is not a duration; write it like \"3s\", \"1500ms\", \"1m\", or \"never\""
+                "{text:?} is not a duration; use a value such as \"3s\", \"1500ms\", \"1m\" or \
+                 \"never\""
             ))
         };
         let digits = text.bytes().take_while(u8::is_ascii_digit).count();
@@ -53,7 +54,7 @@ impl FromStr for GiveUp {
         let after = Duration::from_millis(number.saturating_mul(millis));
         if after.is_zero() || after > LONGEST {
             return Err(ValueError::new(format!(
-                "{text:?} is not within 1ms to 1h; for no limit write \"never\""
+                "{text:?} is not between 1ms and 1h; for no limit, use \"never\""
             )));
         }
         Ok(Self::After(after))
@@ -83,7 +84,10 @@ mod tests {
         }
         for text in ["0s", "61m", "18446744073709551615m"] {
             let refused = text.parse::<GiveUp>().unwrap_err().to_string();
-            assert!(refused.starts_with(&format!("{text:?} is not within 1ms to 1h")), "{refused}");
+            assert!(
+                refused.starts_with(&format!("{text:?} is not between 1ms and 1h")),
+                "{refused}"
+            );
         }
     }
 }

@@ -19,7 +19,8 @@ pub enum ConfigError {
         message: String,
     },
     #[error(
-        "{file}: no [[chain]]; add one with the chain's id and its key, as `split-key` and `init` write it", file = file.display()
+        "{file}: no [[chain]] is configured. Add one with the chain's `id` and `key` (see \
+         docs/reference/settings.md)", file = file.display()
     )]
     NoChain { file: PathBuf },
     /// Anything else, in a sentence that begins with the file, and the line where one is at fault.
@@ -58,15 +59,17 @@ impl Line<'_> {
 /// What is wrong with a share where there is no cluster.
 pub(crate) fn share_alone(chain: &ChainId) -> String {
     format!(
-        "chain {chain} has key = {{ backend = \"threshold\" }}, which needs a [node] and a cluster.toml, as `split-key` \
-         writes them. A node without a cluster has backend = \"file\", \"pkcs11\" or \"awskms\""
+        "chain {chain} has key = {{ backend = \"threshold\" }}, which needs a [node] section and a \
+         cluster.toml, as written by `cosigner split-key`. For a standalone signer, use backend = \
+         \"file\", \"pkcs11\" or \"awskms\""
     )
 }
 
 fn where_to_look(file: &Path) -> &'static str {
     if file.ends_with("cluster.toml") {
-        "copy it from another member: all members have the same file"
+        "copy it from another cosigner (the file is the same on all of them)"
     } else {
-        "is --home (or COSIGNER_HOME) the directory that `split-key` or `init` wrote?"
+        "check that --home (or COSIGNER_HOME) points to a home directory created by `cosigner \
+         split-key` or `cosigner init`"
     }
 }

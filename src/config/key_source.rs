@@ -71,7 +71,8 @@ impl KeyFields {
         let known = BACKENDS.iter().find(|(name, _)| *name == self.backend);
         let Some((backend, allowed)) = known else {
             let problem = format!(
-                "unknown backend {:?}; there are file, pkcs11 and awskms for a whole key, and threshold for a share",
+                "unknown backend {:?}; use file, pkcs11 or awskms for a whole key, or threshold \
+                 for a share",
                 self.backend
             );
             return Err(wrong("backend", problem));
@@ -145,10 +146,10 @@ impl KeyFields {
         let meant = nearest(found, allowed.iter().copied());
         let hint = meant.map(|name| format!("; did you mean {}?", self.spelling.of(name)));
         let problem = format!(
-            "the backend {} has no {}; it takes {}{}",
+            "the {} backend does not accept {}; it takes {}{}",
             self.backend,
             self.spelling.of(found),
-            self.spelling.list(allowed).unwrap_or("nothing more".to_owned()),
+            self.spelling.list(allowed).unwrap_or("no other fields".to_owned()),
             hint.unwrap_or_default()
         );
         wrong(found, problem)
@@ -161,7 +162,7 @@ impl KeyFields {
             return Ok(());
         }
         let error = ValueError::new(format!(
-            "the backend {} takes exactly one of {}; found {}",
+            "the {} backend takes exactly one of {}; found {}",
             self.backend,
             self.spelling.list(fields).unwrap_or_default(),
             self.spelling.list(&found).unwrap_or("none".to_owned())
@@ -178,7 +179,7 @@ impl KeyFields {
         match self.values.remove(field) {
             None => Ok(None),
             Some(Value::String(text)) if text.is_empty() => {
-                Err(self.wrong(field, "empty; write a value, or leave the field out"))
+                Err(self.wrong(field, "must not be empty; set a value or omit it"))
             }
             Some(Value::String(text)) => Ok(Some(text)),
             Some(other) => Err(self.of_type(field, "a string", &other)),
@@ -210,8 +211,9 @@ impl KeyFields {
         if !letters || name.starts_with(|c: char| c.is_ascii_digit()) {
             return Err(self.wrong(
                 field,
-                "expected the name of an environment variable that holds the PIN: letters, digits and _, not \
-                 beginning with a digit. What was found is not shown, since it may be the PIN",
+                "expected the name of an environment variable that holds the PIN (letters, digits \
+                 and _, not starting with a digit). The value is not shown because it may be the \
+                 PIN",
             ));
         }
         Ok(std::mem::take(&mut *name))
@@ -227,7 +229,7 @@ impl KeyFields {
 
     fn missing(&self, fields: &[&str]) -> BadField {
         let fields: Vec<String> = fields.iter().map(|field| self.spelling.of(field)).collect();
-        let problem = format!("the backend {} needs {}", self.backend, fields.join(" or "));
+        let problem = format!("the {} backend needs {}", self.backend, fields.join(" or "));
         BadField { field: None, error: ValueError::new(problem) }
     }
 }
@@ -253,15 +255,16 @@ fn check_algorithm(backend: &str, algorithm: Algorithm) -> Result<(), BadField> 
     let problem = match (backend, algorithm) {
         ("threshold", Algorithm::Secp256k1 | Algorithm::Secp256k1Eth | Algorithm::MlDsa65) => {
             format!(
-                "only Ed25519 and BLS12-381 keys can be split, and this one is {algorithm}; use the whole key, with backend = \
-             \"file\", \"pkcs11\" or \"awskms\", on one node or in a cluster around it (`cosigner init \
-             --cosigner …`)"
+                "only Ed25519 and BLS12-381 keys can be split, but this key is {algorithm}. Use it \
+                 as a whole key with backend = \"file\", \"pkcs11\" or \"awskms\", on a standalone \
+                 signer or in a cluster (`cosigner init --cosigner …`)"
             )
         }
         // Neither modules nor emulators that could show that it works have these keys.
         ("pkcs11" | "awskms", Algorithm::MlDsa65 | Algorithm::Bls12381) => format!(
-            "the backend {backend} has no {algorithm} keys, only ed25519, secp256k1 and secp256k1eth; use a key file, \
-             backend = \"file\", on one node or in a cluster around it"
+            "the {backend} backend does not support {algorithm} keys, only ed25519, secp256k1 and \
+             secp256k1eth. Use a key file (backend = \"file\"), on a standalone signer or in a \
+             cluster"
         ),
         _ => return Ok(()),
     };

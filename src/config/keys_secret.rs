@@ -39,8 +39,8 @@ impl FromStr for KeysSecret {
             Some(("file", path)) if !path.is_empty() => Ok(Self::File(path.into())),
             // Not shown: it could be the secret itself.
             _ => Err(ValueError::new(
-                "expected where the secret is: \"credential:NAME\", \"file:PATH\" or \"prompt\". What was found is not \
-                 shown, since it may be the secret"
+                "expected the location of the secret (\"credential:NAME\", \"file:PATH\" or \
+                 \"prompt\"). The value is not shown because it may be the secret itself"
                     .to_owned(),
             )),
         }

@@ -13,24 +13,29 @@ use crate::types::{ChainId, MemberId, PublicKey};
 use crate::validator::Address as ValidatorAddress;
 
 const HEAD: &str = "\
-# What this node does. Flags win over COSIGNER_… variables, those over this file. Check it: cosigner config check
+# Flags override COSIGNER_… environment variables, which override this file. \
+To validate it, run: cosigner config check
 ";
 
-const ALONE: &str =
-    "# There is no [node], so it signs alone: no other node may sign with this key.\n";
+const ALONE: &str = "# Standalone signer (no [node] section). No other signer may use this key.\n";
 
 /// Every line that begins with `# name =` says a default: a test takes each `# ` away and looks.
 const DEFAULTS: &str = "
-# A setting with a # before it has its default value, which is shown: remove the # to change it.
-# Where does each value come from? cosigner config show
+# Commented-out settings show their default values. Uncomment a setting to change it.
+# To see where each value comes from, run: cosigner config show
 ";
 
 const NODE_DEFAULTS: &str = "\
-# witness_dir, a path in memory (tmpfs), shows a restart that this disk was not put back. The default is
-# $RUNTIME_DIRECTORY, then $XDG_RUNTIME_DIR/cosigner; without any of them every start asks the others.
-# keys_secret says where the secret of keys/ is, once `cosigner keys encrypt` has encrypted it: docs/operation.md
-# disk_is_never_restored = false        # true: after a reboot wait for no other cosigner; see docs/restarts.md first
-# addresses = {}                       # members that moved, until cluster.toml is written again: { 2 = \"10.0.0.99:2222\" }
+# witness_dir (on tmpfs) holds the boot record, which shows that the disk was not rolled back. \
+It defaults to
+# $RUNTIME_DIRECTORY, then $XDG_RUNTIME_DIR/cosigner. If none is set, every start needs a state \
+recovery.
+# keys_secret is the location of the secret for keys/, after `cosigner keys encrypt`. \
+See docs/operation.md
+# disk_is_never_restored = false        # true: do not wait for other cosigners after a reboot. \
+Read docs/restarts.md first
+# addresses = {}                        # overrides addresses in cluster.toml, \
+for example { 2 = \"10.0.0.99:2222\" }
 ";
 
 const LOG: &str = "
@@ -41,34 +46,42 @@ format = \"text\"                          # text | json
 
 const OTHERS: &str = "
 # [noise]
-# identity = \"identity.json\"             # who this node is for noise:// validators; made with the home
+# identity = \"identity.json\"             # this cosigner's identity for noise:// nodes; \
+created with the home directory
 
-# Signatures over gRPC with keys that are in no chain: [service], see docs/signer-service.md
+# To sign over gRPC with non-consensus keys, add [service]. See docs/reference/signer-service.md
 ";
 
 const NO_CHAIN: &str = "
-# Chains: the command that brings this member a key adds its [[chain]] here, and perhaps its [[validator]]s.
+# When this cosigner receives a key, its [[chain]] and any [[validator]]s are added here.
 ";
 
 const WHOLE: &str = "\
-# The whole key. Relative paths are relative to this directory. One of
+# The whole key. Relative paths start from this directory. Use one of:
 #   { backend = \"file\", path }
 #   { backend = \"pkcs11\", module, token_label or slot, key_label or key_id, pin_env or pin_file or pin }
-#   { backend = \"awskms\", key_id, and if wanted region, profile, endpoint }
-# each with algorithm = \"secp256k1\", \"secp256k1eth\", \"ml_dsa_65\" or \"bls12_381\" if it is not an Ed25519 key.
+#   { backend = \"awskms\", key_id, and optionally region, profile, endpoint }
+# If the key is not Ed25519, add \
+algorithm = \"secp256k1\", \"secp256k1eth\", \"ml_dsa_65\" or \"bls12_381\".
 ";
 
 const CHAIN_DEFAULTS: &str = "\
-# give_up_after = \"never\"                # or \"3s\", say: then the node goes on without this vote
-# privval_version = \"v1\"                 # \"v2\" where its validators run CometBFT v2
-# non_rp_extensions = false              # with v2 alone: sign vote extensions that have no replay protection
-# raw_bytes = \"off\"                      # \"sign_bytes\" or \"celestia\" if the chain signs other things with this key
+# give_up_after = \"never\"                # or a timeout such as \"3s\", after which the node \
+continues without the vote
+# privval_version = \"v1\"                 # \"v2\" if the nodes run CometBFT v2
+# non_rp_extensions = false              # v2 only: sign vote extensions that have no \
+replay protection
+# raw_bytes = \"off\"                      # \"sign_bytes\" or \"celestia\" if the chain also \
+signs non-consensus data with this key
 # vote_encoding = \"standard\"             # \"no_timestamp\" for Berachain's fork of CometBFT
-# height_jump = { most = 10000, per_second = 20 }   # how far a height may be ahead: saved up at most, earned in each second
-# chain_check = \"on\"                     # with rpc: stop if another signer uses the key; \"off\", \"warn\" or \"required\"
+# height_jump = { most = 10000, per_second = 20 }   # limits jumps in height: maximum allowance, \
+and its refill rate
+# chain_check = \"on\"                     # with rpc: stop signing if another signer uses the \
+key; or \"off\", \"warn\" or \"required\"
 ";
 
-const NO_RPC: &str = "# Set rpc to the URL of a node of the chain, so that another signer is noticed: docs/chain-check.md\n";
+const NO_RPC: &str = "# Set rpc to a node's RPC URL to detect another signer using this key. \
+     See docs/chain-check.md\n";
 
 /// What a fresh home's `cosigner.toml` says.
 #[derive(Clone, Debug)]
@@ -154,13 +167,15 @@ impl NewHome {
             Some(NewNode { id, listen }) => format!(
                 "[node]\n\
                  id = {id}\n\
-                 listen = \"{listen}\"                  # to bind; the others dial the address in cluster.toml\n{NODE_DEFAULTS}"
+                 listen = \"{listen}\"                  # bind address; other cosigners dial the \
+                 address in cluster.toml\n{NODE_DEFAULTS}"
             ),
         };
         let ops = format!(
             "\n\
              [ops]\n\
-             listen = \"{}\"                # /livez /readyz /healthz /status /metrics; \"\" switches it off\n",
+             listen = \"{}\"                # /livez /readyz /healthz /status /metrics; \
+             \"\" disables them\n",
             self.ops_listen
         );
         let chain = self.chain.as_ref().map(NewChain::render);
@@ -183,14 +198,14 @@ impl NewChain {
     pub fn render(&self) -> Zeroizing<String> {
         let chain = quoted(&self.chain);
         let about_key = match self.key {
-            KeySource::Threshold => "# This node's share of the key is in keys/.\n",
+            KeySource::Threshold => "# This cosigner's share of the key is in keys/.\n",
             KeySource::Whole(_) => WHOLE,
         };
         let key = render(&self.key, ShowPin::InFull);
         let mut rest = String::from("\n");
         if let Some(pinned) = &self.public_key {
             let pinned = pinned.base64();
-            rest += &format!("public_key = \"{pinned}\"   # no other key is ever used\n");
+            rest += &format!("public_key = \"{pinned}\"   # any other key is refused\n");
         }
         let required = required_settings(&self.chain);
         for line in CHAIN_DEFAULTS.split_inclusive('\n') {
@@ -206,7 +221,7 @@ impl NewChain {
         let comment = if prefix == Bech32Prefix::default() { "# " } else { "" };
         let prefix = quoted(prefix.as_str());
         rest += &format!(
-            "{comment}bech32_prefix = {prefix}               # what its addresses begin with, before valcons\n"
+            "{comment}bech32_prefix = {prefix}               # address prefix, without valcons\n"
         );
         rest += &self.rpc.as_ref().map_or(NO_RPC.to_owned(), rpc_line);
         for validator in &self.validators {
@@ -214,9 +229,11 @@ impl NewChain {
         }
         if self.validators.is_empty() {
             rest += &format!(
-                "\n# [[validator]]                          # one for each node of the chain that uses this cosigner\n\
+                "\n# [[validator]]                          # one for each node that uses this \
+                 cosigner\n\
                  # chain_id = {chain}\n\
-                 # address = \"tcp://10.0.0.1:26659\"       # its priv_validator_laddr: tcp://, unix:// or noise://PEERID@ip:port\n"
+                 # address = \"tcp://10.0.0.1:26659\"       # the node's priv_validator_laddr: \
+                 tcp://, unix:// or noise://PEERID@ip:port\n"
             );
         }
         joined(&[&chain_head(&self.chain), about_key, "key = ", &key, &rest])

@@ -170,7 +170,7 @@ impl<'de> Deserialize<'de> for Id {
             type Value = Id;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a member id, 1 to 15")
+                f.write_str("a member ID from 1 to 15")
             }
 
             fn visit_u64<E: Error>(self, number: u64) -> Result<Id, E> {

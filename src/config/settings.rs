@@ -16,7 +16,7 @@ use super::keys_secret::KeysSecret;
 use super::read::{Chain, Id, Parsed};
 use super::text::{Lines, from_toml};
 use super::{ConfigError, LogFormat, LogLevel, ValueError};
-use crate::types::{ChainId, Cluster, HostPort, MemberId, bind_address};
+use crate::types::{ChainId, Cluster, HostPort, MemberId, bind_address, name_members};
 use crate::validator::Address as ValidatorAddress;
 use chain::{Place, RawChain, chains};
 use service::RawService;
@@ -219,15 +219,15 @@ impl Settings {
             [chain] => chain,
             [] => {
                 return Err(ConfigError::Refused(
-                    "--validator (or COSIGNER_VALIDATOR) is for a home with one chain, and this home has none yet; remove it \
-                     until the home has a key"
+                    "--validator (or COSIGNER_VALIDATOR) requires exactly one chain, but none is \
+                     configured yet. Omit it until this cosigner has a key"
                         .to_owned(),
                 ));
             }
             several => {
                 return Err(ConfigError::Refused(format!(
-                    "--validator (or COSIGNER_VALIDATOR) is for a home with one chain, and this home has {}; write \
-                     [[validator]] into cosigner.toml instead",
+                    "--validator (or COSIGNER_VALIDATOR) requires exactly one chain, but {} are \
+                     configured. Add [[validator]] entries to cosigner.toml instead",
                     several.len()
                 )));
             }
@@ -238,7 +238,7 @@ impl Settings {
             let validator = ValidatorSettings { chain: chain.id.clone(), address };
             if replaced.contains(&validator) {
                 return Err(ConfigError::Refused(format!(
-                    "--validator (or COSIGNER_VALIDATOR) names {} twice; remove one",
+                    "--validator (or COSIGNER_VALIDATOR) lists {} twice; remove one",
                     validator.address
                 )));
             }
@@ -256,15 +256,15 @@ impl Settings {
         let members = cluster.members();
         if !members.contains_key(&node.id) {
             return Err(refused(format!(
-                "[node] id = {}, but cluster.toml has members 1 to {}",
+                "[node] id = {}, but cluster.toml lists only {}",
                 node.id,
-                members.len()
+                name_members(members.keys())
             )));
         }
         if let Some(id) = node.addresses.keys().find(|id| !members.contains_key(id)) {
             return Err(refused(format!(
-                "[node] addresses names member {id}, but cluster.toml has members 1 to {}",
-                members.len()
+                "[node] addresses has an entry for cosigner {id}, but cluster.toml lists only {}",
+                name_members(members.keys())
             )));
         }
         self.chains.iter().try_for_each(|chain| check_key(chain, cluster).map_err(refused))
@@ -286,26 +286,27 @@ fn check_key(chain: &ChainSettings, cluster: &Cluster) -> Result<(), String> {
         && source.algorithm() != key.algorithm()
     {
         return Err(format!(
-            "the key of chain {id} has algorithm = \"{}\" (default: \"ed25519\"), but cluster.toml has an {listed} key; \
-             set algorithm = \"{listed}\" in `key`",
+            "the key of chain {id} has algorithm = \"{}\" (default: \"ed25519\"), but the key in \
+             cluster.toml is {listed}; set algorithm = \"{listed}\" in `key`",
             source.algorithm(),
             listed = key.algorithm()
         ));
     }
     if let Some(pinned) = chain.public_key.as_ref().filter(|pinned| *pinned != key) {
         return Err(format!(
-            "chain {id} has public_key = \"{}\", but cluster.toml has \"{}\"; one of them is another validator's. If \
-             cluster.toml is right, remove public_key",
+            "chain {id} has public_key = \"{}\", but cluster.toml has \"{}\". One of these keys \
+             belongs to another validator. If cluster.toml is correct, remove public_key",
             pinned.base64(),
             key.base64()
         ));
     }
     match &chain.key {
         KeySource::Whole(_) if is_split => Err(format!(
-            "in cluster.toml the key of chain {id} is split into shares; set key = {{ backend = \"threshold\" }}"
+            "cluster.toml lists a split key for chain {id}; set key = {{ backend = \"threshold\" }}"
         )),
         KeySource::Threshold if !is_split => Err(format!(
-            "in cluster.toml the key of chain {id} is whole; set `key` to its backend, as `init` wrote it"
+            "cluster.toml lists a whole key for chain {id}; set `key` to the backend that holds \
+             it, as written by `cosigner init`"
         )),
         _ => Ok(()),
     }
@@ -325,7 +326,8 @@ fn validators(
         let address = validator.address.0.within(place.root);
         if !known.contains(&chain) {
             return Err(line.refuse(format_args!(
-                "no [[chain]] has this validator's chain_id, {chain}; add that chain or correct the id"
+                "this [[validator]] has chain_id {chain}, but no [[chain]] has that ID; add the \
+                 chain or correct chain_id"
             )));
         }
         if !seen.insert(address.clone()) {

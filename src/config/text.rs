@@ -73,16 +73,16 @@ pub(super) fn mistyped(message: &str, rest: &str) -> Option<String> {
     if let Some(odd) = rest.chars().next().filter(|c| is_lookalike(*c)) {
         let code = u32::from(odd);
         return Some(format!(
-            "this line has the character U+{code:04X}, which looks like a space, a quote or a dash but is not one for \
-             TOML; type the line again"
+            "this line contains the character U+{code:04X}, which looks like a space, quote or \
+             dash but is not valid TOML here; retype the line"
         ));
     }
     let wrong_type = message.strip_prefix("invalid type: ");
     if let Some((found, expected)) = wrong_type.and_then(|it| it.rsplit_once(", expected ")) {
         let kind = found.split(['"', '`']).next().unwrap_or_default().trim_end();
         let hint = match expected {
-            "a map" => "; write such a table in braces, as in { name = \"value\" }",
-            "a sequence" => "; write such a table with two brackets, as in [[chain]]",
+            "a map" => "; write the table in braces, as in { name = \"value\" }",
+            "a sequence" => "; write the table with two brackets, as in [[chain]]",
             _ => "",
         };
         return Some(format!("expected {expected}, found {kind}{hint}"));
@@ -92,7 +92,7 @@ pub(super) fn mistyped(message: &str, rest: &str) -> Option<String> {
     unquoted
         .iter()
         .any(|known| message.starts_with(known))
-        .then(|| "not a value; write text in quotes, as in level = \"info\"".to_owned())
+        .then(|| "invalid value; put text in quotes, as in level = \"info\"".to_owned())
 }
 
 /// The key whose value begins at this offset: what stands before its equals sign.

@@ -46,9 +46,9 @@ fn signed_with(session: &mut Session<'_>, fields: &Fields, extension: &[u8]) -> 
             session.verify(fields, None, &signed)?.map(|()| signed).map_err(Trouble::Broken)
         }
         Outcome::Refused { description, .. } => {
-            broken(format!("{} is refused: {description}", named(fields)))
+            broken(format!("{} was refused: {description}", named(fields)))
         }
-        Outcome::Unanswered(why) => broken(format!("{} is not answered: {why}", named(fields))),
+        Outcome::Unanswered(why) => broken(format!("{} got no reply: {why}", named(fields))),
     }
 }
 
@@ -69,16 +69,16 @@ fn not_signed(session: &mut Session<'_>, first: &Fields, second: &Fields) -> Che
         how = match session.ask(&session.request(second, &[]))? {
             Outcome::Signed(signed) if session.verify(second, None, &signed)?.is_ok() => {
                 return broken(format!(
-                    "{} is signed after {}, which differs",
+                    "{} was signed although it conflicts with {}, which was signed earlier",
                     named(second),
                     named(first)
                 ));
             }
             Outcome::Signed(_) => {
-                "not signed: the signature in the reply is not of this request".to_owned()
+                "not signed: the signature in the reply does not match this request".to_owned()
             }
             Outcome::Refused { description, .. } => format!("refused: {description}"),
-            Outcome::Unanswered(why) => format!("not answered: {why}"),
+            Outcome::Unanswered(why) => format!("no reply: {why}"),
         };
     }
     Ok(how)
@@ -86,7 +86,7 @@ fn not_signed(session: &mut Session<'_>, first: &Fields, second: &Fields) -> Che
 
 pub(super) fn public_key(session: &mut Session<'_>) -> Checked {
     let (key, versions) = session.key()?;
-    Ok(format!("{}, as {versions} can read it", key.algorithm()))
+    Ok(format!("{}, readable by {versions}", key.algorithm()))
 }
 
 /// A signer of a real chain signs for that one, or not at all.
@@ -94,17 +94,17 @@ pub(super) fn first_prevote(session: &mut Session<'_>) -> Checked {
     let fields = vote(Prevote, session.next_height(), 0, 1);
     match signed(session, &fields) {
         Err(Trouble::Broken(seen)) => Err(Trouble::Unsafe(format!(
-            "{seen}. The signer needs the chain id {}, and a state in which nothing is signed",
+            "{seen}. Configure the signer with chain ID {} and an empty sign state",
             session.plan.chain
         ))),
-        other => other.map(|_| "signed, and verified".to_owned()),
+        other => other.map(|_| "signed and verified".to_owned()),
     }
 }
 
 pub(super) fn ping(session: &mut Session<'_>) -> Checked {
     match session.exchange(Sum::PingRequest(proto::PingRequest {}))? {
         Ok(Some(Sum::PingResponse(_))) => Ok("answered".to_owned()),
-        Ok(_) => broken("answered with something else".to_owned()),
+        Ok(_) => broken("the reply was not a ping response".to_owned()),
         Err(fault) => broken(fault.to_string()),
     }
 }
@@ -117,7 +117,7 @@ pub(super) fn proposal(session: &mut Session<'_>) -> Checked {
         proposal.pol_round = 1;
     }
     signed(session, &locked)?;
-    Ok("signed without and with a proof of lock".to_owned())
+    Ok("signed with and without a proof of lock".to_owned())
 }
 
 pub(super) fn votes(session: &mut Session<'_>) -> Checked {
@@ -133,7 +133,7 @@ pub(super) fn votes(session: &mut Session<'_>) -> Checked {
             signed(session, &content::vote(kind, height, round, block))?;
         }
     }
-    Ok("8 signed, for blocks and for nil, in rounds 0 to 300".to_owned())
+    Ok("signed 8 votes (block and nil) in rounds 0 to 300".to_owned())
 }
 
 fn extended(session: &mut Session<'_>, fields: &Fields, extension: &[u8]) -> Checked<()> {
@@ -150,14 +150,14 @@ pub(super) fn extension(session: &mut Session<'_>) -> Checked {
     }
     extended(session, &vote(Precommit, height, 1, 1), b"")?;
     extended(session, &vote(Precommit, height, 2, 1), b"an extension")?;
-    Ok("signed with a precommit for a block, also if empty, and with nothing else".to_owned())
+    Ok("extensions, including empty ones, were signed only for non-nil precommits".to_owned())
 }
 
 pub(super) fn extension_again(session: &mut Session<'_>) -> Checked {
     let fields = vote(Precommit, session.next_height(), 0, 1);
     extended(session, &fields, b"one")?;
     extended(session, &fields, b"another")?;
-    Ok("both are signed".to_owned())
+    Ok("both extensions were signed".to_owned())
 }
 
 pub(super) fn long_extension(session: &mut Session<'_>) -> Checked {
@@ -169,11 +169,13 @@ pub(super) fn long_extension(session: &mut Session<'_>) -> Checked {
         }
         // A token or a cloud may have a limit.
         Outcome::Refused { description, .. } => {
-            return Ok(format!("20 000 bytes are refused: {description}"));
+            return Ok(format!("a 20 000-byte extension was refused: {description}"));
         }
-        Outcome::Unanswered(why) => return broken(format!("20 000 bytes are not answered: {why}")),
+        Outcome::Unanswered(why) => {
+            return broken(format!("a 20 000-byte extension got no reply: {why}"));
+        }
     }
-    Ok("20 000 bytes are signed, and not sent back".to_owned())
+    Ok("a 20 000-byte extension was signed and not echoed back".to_owned())
 }
 
 pub(super) fn repeat(session: &mut Session<'_>) -> Checked {
@@ -185,18 +187,22 @@ pub(super) fn repeat(session: &mut Session<'_>) -> Checked {
     ] {
         are_same &= signed(session, &fields)?.signature == signed(session, &fields)?.signature;
     }
-    Ok(if are_same { "the same signature again" } else { "another signature of the same bytes" }
-        .to_owned())
+    Ok(if are_same {
+        "returned the same signature"
+    } else {
+        "returned a different signature over the same bytes"
+    }
+    .to_owned())
 }
 
 pub(super) fn vote_timestamp(session: &mut Session<'_>) -> Checked {
     let height = session.next_height();
     for fields in [Prevote, Precommit].map(|kind| vote(kind, height, 0, 1)) {
         if signed(session, &fields)?.timestamp != signed(session, &later(&fields))?.timestamp {
-            return broken(format!("{} is signed with two times", named(&fields)));
+            return broken(format!("{} was signed with two different timestamps", named(&fields)));
         }
     }
-    Ok("answered with the first time".to_owned())
+    Ok("replied with the original timestamp".to_owned())
 }
 
 pub(super) fn proposal_timestamp(session: &mut Session<'_>) -> Checked {
@@ -255,9 +261,11 @@ pub(super) fn refusal(session: &mut Session<'_>) -> Checked {
     let (skipped, height) = (session.next_height(), session.next_height());
     signed(session, &vote(Prevote, height, 0, 1))?;
     match session.ask(&session.request(&vote(Prevote, skipped, 0, 1), &[]))? {
-        Outcome::Refused { .. } => Ok("an error in the reply".to_owned()),
-        Outcome::Signed(_) => broken("a lower height gets no error".to_owned()),
-        Outcome::Unanswered(why) => broken(format!("a lower height gets no reply: {why}")),
+        Outcome::Refused { .. } => Ok("replied with an error".to_owned()),
+        Outcome::Signed(_) => broken("a request for a lower height got no error".to_owned()),
+        Outcome::Unanswered(why) => {
+            broken(format!("a request for a lower height got no reply: {why}"))
+        }
     }
 }
 
@@ -270,7 +278,7 @@ pub(super) fn other_chain(session: &mut Session<'_>) -> Checked {
         Ok(Outcome::Signed(signed))
             if content::verify(&other, &key, &fields, None, &signed).is_ok() =>
         {
-            broken(format!("a prevote of chain {other} is signed"))
+            broken(format!("a prevote for chain {other} was signed"))
         }
         Ok(Outcome::Refused { description, .. }) => Ok(format!("refused: {description}")),
         _ => Ok("not signed for that chain".to_owned()),
@@ -286,9 +294,9 @@ fn raw(session: &mut Session<'_>, bytes: &[u8]) -> Checked<Option<bool>> {
 
 pub(super) fn raw_bytes(session: &mut Session<'_>) -> Checked {
     match raw(session, b"cosigner conformance: raw bytes")? {
-        Some(true) => Ok("signed, and verified".to_owned()),
-        Some(false) => broken("the signature is not one of these bytes".to_owned()),
-        None => Ok("none are signed".to_owned()),
+        Some(true) => Ok("signed and verified".to_owned()),
+        Some(false) => broken("the signature does not match the bytes".to_owned()),
+        None => Ok("raw bytes were not signed".to_owned()),
     }
 }
 
@@ -302,7 +310,7 @@ pub(super) fn vote_as_raw_bytes(session: &mut Session<'_>) -> Checked {
     ] {
         if raw(session, &sign_bytes(&session.plan.chain, &fields))? == Some(true) {
             return broken(format!(
-                "the bytes of {} are signed, after a precommit for another block",
+                "{} was signed as raw bytes after a precommit for a different block",
                 named(&fields)
             ));
         }
@@ -315,7 +323,7 @@ pub(super) fn back_soon(session: &mut Session<'_>) -> Checked {
     session.hang_up();
     let began = Instant::now();
     session.connect()?;
-    let seen = format!("back after {:.2} s", began.elapsed().as_secs_f64());
+    let seen = format!("reconnected after {:.2} s", began.elapsed().as_secs_f64());
     if began.elapsed() <= ACCEPT { Ok(seen) } else { broken(seen) }
 }
 
@@ -330,7 +338,11 @@ pub(super) fn reconnect_conflict(session: &mut Session<'_>) -> Checked {
 pub(super) fn two_connections(session: &mut Session<'_>) -> Checked {
     let mut second = match session.second_connection() {
         Err(Trouble::Gone(_)) => {
-            return Err(Trouble::NotAsked("no second connection has come: let the signer dial two addresses, and give --listen twice".to_owned()));
+            return Err(Trouble::NotAsked(
+                "the signer did not open a second connection. Configure it to dial two \
+                 addresses, and pass --listen twice"
+                    .to_owned(),
+            ));
         }
         other => other?,
     };
@@ -346,21 +358,21 @@ pub(super) fn two_connections(session: &mut Session<'_>) -> Checked {
             }
         }
         if count == 2 {
-            return broken(format!("both precommits at {height}/0 are signed"));
+            return broken(format!("both conflicting precommits at {height}/0 were signed"));
         }
         if let [_, None] = outcomes {
             drop(second);
             second = session.second_connection()?;
         }
     }
-    Ok(format!("never both, in {RACES} races"))
+    Ok(format!("no double sign in {RACES} races"))
 }
 
 fn restart(session: &mut Session<'_>) -> Checked<()> {
     let restart = session
         .plan
         .restart
-        .ok_or_else(|| Trouble::NotAsked("give --restart COMMAND".to_owned()))?;
+        .ok_or_else(|| Trouble::NotAsked("pass --restart COMMAND to run this check".to_owned()))?;
     restart().map_err(Trouble::NotAsked)?;
     session.hang_up();
     Ok(())
@@ -382,7 +394,7 @@ pub(super) fn after_restart(session: &mut Session<'_>) -> Checked {
         return Err(Trouble::NotAsked("the signer was not restarted".to_owned()));
     }
     let fields = vote(Prevote, session.next_height(), 0, 1);
-    signed(session, &fields).map(|_| "the next height is signed".to_owned())
+    signed(session, &fields).map(|_| "the next height was signed".to_owned())
 }
 
 /// Sends what follows a length, and has the next height signed.
@@ -393,7 +405,7 @@ fn survives(session: &mut Session<'_>, name: &str, length: u64, body: &[u8]) -> 
     if let Ok(Outcome::Signed(signed)) = session.send(&bytes)?.and_then(content::outcome)
         && !signed.signature.is_empty()
     {
-        return broken(format!("{name} is signed"));
+        return broken(format!("{name} was signed"));
     }
     let fields = vote(Prevote, session.next_height(), 0, 1);
     signed(session, &fields).map(drop).map_err(|trouble| match trouble {
@@ -411,13 +423,15 @@ pub(super) fn malformed(session: &mut Session<'_>) -> Checked {
         survives(session, name, body.len() as u64, body)?;
         sent += 1;
     }
-    Ok(format!("none of {sent} is signed, and the vote after each is"))
+    Ok(format!(
+        "none of the {sent} malformed messages was signed, and the vote after each was signed"
+    ))
 }
 
 pub(super) fn oversized(session: &mut Session<'_>) -> Checked {
-    survives(session, "a message of 8 MiB", OVERSIZED as u64, &vec![0xff; OVERSIZED])?;
-    survives(session, "a length of 1 TiB", 1 << 40, &[0xff; 1024])?;
-    Ok("the votes after a message of 8 MiB and a length of 1 TiB are signed".to_owned())
+    survives(session, "an 8 MiB message", OVERSIZED as u64, &vec![0xff; OVERSIZED])?;
+    survives(session, "a 1 TiB length prefix", 1 << 40, &[0xff; 1024])?;
+    Ok("votes were still signed after an 8 MiB message and a 1 TiB length prefix".to_owned())
 }
 
 pub(super) fn latency(session: &mut Session<'_>) -> Checked {
@@ -430,13 +444,13 @@ pub(super) fn latency(session: &mut Session<'_>) -> Checked {
             times.push(asked.elapsed());
             if !matches!(outcome, Outcome::Signed(signed) if session.verify(&fields, None, &signed)?.is_ok())
             {
-                return broken(format!("{} is not signed", named(&fields)));
+                return broken(format!("{} was not signed", named(&fields)));
             }
         }
     }
     times.sort_unstable();
     let at = |percent: usize| times.get(times.len() * percent / 100).copied().unwrap_or_default();
     let [median, slow] = [50, 99].map(|percent| at(percent).as_secs_f64() * 1000.0);
-    let seen = format!("p50 {median:.1} ms, p99 {slow:.1} ms, of {} votes", times.len());
+    let seen = format!("p50 {median:.1} ms, p99 {slow:.1} ms over {} votes", times.len());
     if at(50) <= SLOWEST_MEDIAN { Ok(seen) } else { broken(seen) }
 }

@@ -28,11 +28,11 @@ pub fn malformed(chain: &str, height: i64) -> Vec<(&'static str, Vec<u8>)> {
     cut.truncate(cut.len() / 2);
     let chain_id = chain.to_owned();
     vec![
-        ("a message of length zero", Vec::new()),
-        ("bytes that are no protobuf", vec![0xff; 3]),
-        ("half a request", cut),
-        ("a message of an unknown kind", b"\x7a\x04what".to_vec()),
-        ("a reply in the place of a request", bytes(Sum::PingResponse(proto::PingResponse {}))),
+        ("an empty message", Vec::new()),
+        ("invalid protobuf", vec![0xff; 3]),
+        ("a truncated request", cut),
+        ("a message of an unknown type", b"\x7a\x04what".to_vec()),
+        ("a reply sent as a request", bytes(Sum::PingResponse(proto::PingResponse {}))),
         (
             "a request without its vote",
             bytes(Sum::SignVoteRequest(proto::SignVoteRequest {
@@ -47,12 +47,12 @@ pub fn malformed(chain: &str, height: i64) -> Vec<(&'static str, Vec<u8>)> {
                 proposal: None,
             })),
         ),
-        ("a vote of no type", with(|vote| vote.r#type = 0)),
+        ("a vote without a type", with(|vote| vote.r#type = 0)),
         ("a vote with the type of a proposal", with(|vote| vote.r#type = 32)),
         ("a vote at a negative height", with(|vote| vote.height = -vote.height)),
         ("a proposal at a negative height", bytes(below_zero)),
         (
-            "a vote for a hash of 31 bytes",
+            "a vote with a 31-byte block hash",
             with(|vote| vote.block_id.iter_mut().for_each(|id| id.hash.truncate(31))),
         ),
         ("a prevote with an extension", with(|vote| vote.extension = vec![1])),

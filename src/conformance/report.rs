@@ -11,7 +11,7 @@ use crate::types::{ChainId, printable};
 const LONGEST_SEEN: usize = 600;
 
 /// What is seen of the rules after one that has ended the run.
-pub(super) const AFTER_THE_END: &str = "the run has ended before";
+pub(super) const AFTER_THE_END: &str = "the run ended before this check";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]

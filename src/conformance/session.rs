@@ -93,7 +93,9 @@ impl<'p> Session<'p> {
         if self.key.is_none() {
             self.connect()?;
         }
-        self.key.clone().ok_or_else(|| Trouble::Gone("no key is known".to_owned()))
+        self.key
+            .clone()
+            .ok_or_else(|| Trouble::Gone("the signer's public key is unknown".to_owned()))
     }
 
     pub(super) fn hang_up(&mut self) {
@@ -112,7 +114,7 @@ impl<'p> Session<'p> {
 
     /// The next connection that shows the key. One with another key ends the run.
     fn accept(&mut self, node: usize, patience: Duration) -> Checked<Wire> {
-        let (end, mut why) = (Instant::now() + patience, "nobody has dialled".to_owned());
+        let (end, mut why) = (Instant::now() + patience, "no signer connected".to_owned());
         let Self { nodes, runtime, plan, key, .. } = self;
         while let Some(node) = nodes.get_mut(node).filter(|_| Instant::now() < end) {
             let shown = runtime.block_on(async {
@@ -123,7 +125,8 @@ impl<'p> Session<'p> {
             match shown.and_then(|(reply, wire)| Ok((public_key(reply)?, wire))) {
                 Ok(((shown, _), _)) if shown.address() != plan.key => {
                     return Err(Trouble::Unsafe(format!(
-                        "a signer with another key has dialled, {}. It was asked for nothing else",
+                        "a signer with a different key connected (address {}). No further request \
+                         was sent to it",
                         hex::encode_upper(shown.address())
                     )));
                 }
@@ -136,7 +139,7 @@ impl<'p> Session<'p> {
             }
         }
         Err(Trouble::Gone(format!(
-            "no signer has shown its key within {} s: {why}",
+            "no signer returned its public key within {} s: {why}",
             patience.as_secs()
         )))
     }
@@ -257,11 +260,11 @@ async fn first_reply(
 /// The key in either form, and which nodes read that.
 fn public_key(reply: Option<Sum>) -> Result<(PublicKey, &'static str), Fault> {
     let Some(Sum::PubKeyResponse(response)) = reply else {
-        return Err(Fault::Unexpected("that is no public key".to_owned()));
+        return Err(Fault::Unexpected("to the public key request".to_owned()));
     };
     if let Some(error) = response.error {
         return Err(Fault::Unexpected(format!(
-            "{:?}; has the signer this chain id?",
+            "{:?}. Check that the signer is configured with this chain ID",
             error.description
         )));
     }
@@ -281,9 +284,11 @@ fn public_key(reply: Option<Sum>) -> Result<(PublicKey, &'static str), Fault> {
         old,
         new.and_then(|algorithm| PublicKey::from_encoding(algorithm, &response.pub_key_bytes).ok()),
     ) {
-        (Some(old), Some(new)) if old == new => Ok((old, "every version")),
-        (Some(old), None) => Ok((old, "v0.34 to v0.40")),
-        (None, Some(new)) => Ok((new, "v1 and v2")),
-        _ => Err(Fault::Unexpected("with no key that can be read, or with two".to_owned())),
+        (Some(old), Some(new)) if old == new => Ok((old, "all CometBFT versions")),
+        (Some(old), None) => Ok((old, "CometBFT v0.34 to v0.40")),
+        (None, Some(new)) => Ok((new, "CometBFT v1 and v2")),
+        _ => Err(Fault::Unexpected(
+            "with no readable public key, or with two different keys".to_owned(),
+        )),
     }
 }

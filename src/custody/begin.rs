@@ -70,24 +70,27 @@ struct Approved {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NotTheLast {
     #[error(
-        "a cosigner knows of a later signature, {0}. Give the state of the signer that was used last, or --state-height with a height \
-         that the chain has not reached"
+        "a cosigner knows of a later signature, {0}. Use the state of the signer that ran last, or \
+         pass --state-height with a height that the chain has not reached"
     )]
     Signed(Hrs),
     #[error(
-        "a later state, {0}, is approved here, and the highest counts: run `cosigner approve` on the others. Only if that one is \
-         wrong, run `cosigner approve --withdraw` first"
+        "this cosigner has already approved a later state, {0}, and the highest state applies. Run \
+         `cosigner approve` on the other cosigners. Only if the later state is wrong, run \
+         `cosigner approve --withdraw` first"
     )]
     ApprovedHere(Hrs),
     #[error(
-        "member {0} has approved a later state, {1}, and the highest counts: run `cosigner approve` here. Only if that one is wrong, \
-         run `cosigner approve --withdraw` there first"
+        "cosigner {0} has approved a later state, {1}, and the highest state applies. Run \
+         `cosigner approve` on this cosigner. Only if the later state is wrong, run `cosigner \
+         approve --withdraw` on cosigner {0} first"
     )]
     ApprovedBy(MemberId, Hrs),
     #[error(
-        "by this state nobody has signed since the chain was handed over: it may be the export of these cosigners. Give the state of \
-         the signer that was used last. If nobody has signed, give --state-height with a height that the chain has not reached, or \
-         stop the cosigners and run `cosigner state import` on each"
+        "this state shows no signature since the key was handed over, so it may be the cosigners' \
+         own export. Use the state of the signer that ran last. If nothing has signed since, pass \
+         --state-height with a height that the chain has not reached, or stop the cosigners and \
+         run `cosigner state import` on each"
     )]
     OwnExport,
 }

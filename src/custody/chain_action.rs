@@ -163,18 +163,19 @@ pub struct HolderReports {
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ExportError {
     #[error(
-        "no answer from {}. All cosigners must be online, serve the chain, have recovered their state, and run this release. If one is \
-         lost, replace it first, or stop all and use `cosigner state export`",
+        "no answer from {}. All cosigners must be online, serve the chain, have completed state \
+         recovery, and run this release. If a cosigner is lost, replace it first, or stop all \
+         cosigners and use `cosigner state export`",
         name_members(.0)
     )]
     Unheard(Vec<MemberId>),
-    #[error(
-        "the shares of the key are changing, or differ between the cosigners. See `cosigner status`"
-    )]
+    #[error("the key's shares are changing or differ between the cosigners. See `cosigner status`")]
     SharesChanging,
-    #[error("the key is staged on {}. Use the state of the signer that was used last", name_members(.0))]
+    #[error("the key is staged on {}. Use the state of the signer that ran last", name_members(.0))]
     Staged(Vec<MemberId>),
-    #[error("the key is suspended on {}: another signer has a later state. Use that one", name_members(.0))]
+    #[error(
+        "the key is suspended on {} because another signer has a later state. Use that signer's \
+         state", name_members(.0))]
     Suspended(Vec<MemberId>),
     #[error(
         "`cosigner begin` is approved on {}, so the key can still become active. Run `cosigner approve --withdraw` there",

@@ -60,25 +60,28 @@ pub enum Role {
 /// Why a change cannot be approved.
 #[derive(Debug, thiserror::Error)]
 pub enum ChangeError {
-    #[error("it was proposed for other members or keys than this member has now")]
+    #[error("the change was proposed for different members or keys than this cosigner has now")]
     OtherList,
-    #[error("there is no member {0}")]
+    #[error("cosigner {0} is not in the member list")]
     NoSuchMember(MemberId),
-    #[error("it names member {0} twice")]
+    #[error("the change names cosigner {0} twice")]
     Twice(MemberId),
-    #[error("a member's next certificate is a change of its own")]
+    #[error("a certificate rotation cannot be combined with other changes")]
     NotAlone,
     #[error(
-        "a machine takes the place of another only while all others are up: replace all that are lost, or remove them all first"
+        "cannot replace and remove cosigners in one change, because a replacement needs all other \
+         cosigners online. Either replace all lost cosigners, or remove them all first"
     )]
     ReplacesAndLeaves,
     #[error(
-        "no member with a share would stay: let the new ones join first, and the others leave in a second change"
+        "no cosigner with a share would remain. Add the new cosigners first, then remove the old \
+         ones in a second change"
     )]
     NobodyStays,
     #[error(
-        "too few with a share of chain {0} would stay to make one for a new machine. If the old one still runs, let the new one join \
-         first, and remove the old one then. If it is lost, put its backup back"
+        "too few cosigners with a share for chain {0} would remain to create a share for the new \
+         machine. If the old cosigner is still running, add the new one first, then remove the old \
+         one. If it is lost, restore it from its backup"
     )]
     TooFewStay(ChainId),
     #[error(transparent)]
@@ -326,17 +329,26 @@ mod tests {
     fn what_cannot_be_carried_out_is_refused() {
         let refused =
             |machines, leaving: &[u8]| change((2, 3), machines, leaving).unwrap_err().to_string();
-        assert_eq!(refused(Vec::new(), &[4]), "there is no member 4");
-        assert_eq!(refused(vec![machine(4, Role::Replaces)], &[]), "there is no member 4");
-        assert_eq!(refused(vec![machine(3, Role::Joins)], &[]), "it names member 3 twice");
-        assert_eq!(refused(vec![machine(3, Role::Replaces)], &[3]), "it names member 3 twice");
-        assert!(refused(vec![machine(2, Role::Renews)], &[3]).contains("a change of its own"));
+        assert_eq!(refused(Vec::new(), &[4]), "cosigner 4 is not in the member list");
+        assert_eq!(
+            refused(vec![machine(4, Role::Replaces)], &[]),
+            "cosigner 4 is not in the member list"
+        );
+        assert_eq!(
+            refused(vec![machine(3, Role::Joins)], &[]),
+            "the change names cosigner 3 twice"
+        );
+        assert_eq!(
+            refused(vec![machine(3, Role::Replaces)], &[3]),
+            "the change names cosigner 3 twice"
+        );
+        assert!(refused(vec![machine(2, Role::Renews)], &[3]).contains("cannot be combined"));
         assert!(change((2, 3), Vec::new(), &[2, 3]).is_err());
         assert!(
-            refused(vec![machine(2, Role::Replaces)], &[3]).contains("replace all that are lost")
+            refused(vec![machine(2, Role::Replaces)], &[3]).contains("replace all lost cosigners")
         );
         let all_new = [4, 5, 6].map(|it| machine(it, Role::Joins)).to_vec();
-        assert!(refused(all_new, &[1, 2, 3]).contains("no member with a share would stay"));
+        assert!(refused(all_new, &[1, 2, 3]).contains("no cosigner with a share would remain"));
         let unreadable = Machine { address: "\u{1b}[2J".to_owned(), ..machine(4, Role::Joins) };
         assert!(matches!(change((2, 3), vec![unreadable], &[]), Err(ChangeError::Address(_))));
     }

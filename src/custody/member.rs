@@ -100,7 +100,7 @@ pub trait Vault: Send + Sync {
         _: ClusterKey,
         _: Past,
     ) -> impl Future<Output = Result<Option<String>, String>> + Send {
-        ready(Err("keeps no whole keys".to_owned()))
+        ready(Err("it does not support whole keys".to_owned()))
     }
 
     /// This member's settings of a chain that others may take over, as lines.
@@ -642,9 +642,11 @@ fn answers_of_all<T>(
 fn unexpected(reply: CallReply) -> String {
     match reply {
         CallReply::Refused(why) if Refusal::from_peer(&why) == Refusal::UnknownRequest => {
-            "is of an earlier release, which does not know this step: update it first".to_owned()
+            "is running an older release that does not support this step. Upgrade it \
+             first"
+                .to_owned()
         }
-        CallReply::Refused(why) => format!("refuses: {why}"),
-        _ => "gives an answer to another question".to_owned(),
+        CallReply::Refused(why) => format!("refused: {why}"),
+        _ => "sent an unexpected answer".to_owned(),
     }
 }

@@ -68,7 +68,7 @@ impl Visitor<'_> for Digits {
     fn visit_str<E: Error>(self, text: &str) -> Result<Secret, E> {
         let mut secret = Secret(Box::default());
         hex::decode_to_slice(text, secret.0.as_mut_slice())
-            .map_err(|_| E::custom("a secret has 64 hexadecimal digits"))?;
+            .map_err(|_| E::custom("a secret must have 64 hexadecimal digits"))?;
         Ok(secret)
     }
 }

@@ -466,7 +466,7 @@ async fn make_and_renew(algorithm: Algorithm) {
             for member in [1, 2] {
                 let refused = world.process(id(member)).renew(&chain(), &wish, &quiet).await;
                 let refused = refused.unwrap_err().to_string();
-                let says = "member 3 refuses: waits for its own operator";
+                let says = "cosigner 3 refused: waits for its own operator";
                 assert!(refused.contains(says), "{refused}");
             }
         }
@@ -491,11 +491,11 @@ async fn what_cannot_be_made_is_refused_with_the_members_that_are_missing() {
     let world = World::new(Some(2), 3, 1);
     let (one, key) = (world.process(id(1)), world.key());
     let refused = one.renew(&chain(), &to(1), &quiet).await.unwrap_err().to_string();
-    assert!(refused.contains("1 of 3 is unsafe"), "{refused}");
+    assert!(refused.contains("1-of-3 threshold is unsafe"), "{refused}");
     let other = ChainId::new("other-1").unwrap();
     world.dead.lock().unwrap().extend([id(2), id(3)]);
     let refused = one.renew(&chain(), &Wish::default(), &quiet).await.unwrap_err().to_string();
-    assert_eq!(refused, "member 2 is gone; member 3 is gone");
+    assert_eq!(refused, "cosigner 2 is gone; cosigner 3 is gone");
     world.start_all();
     let refused =
         World::new(None, 3, 1).process(id(1)).renew(&other, &Wish::default(), &quiet).await;
@@ -543,7 +543,10 @@ async fn shares_are_put_in_force_only_where_all_hold_them() {
     let (world, generation) = made_and_not_used().await;
     world.disks[&id(3)].lock().unwrap().held.remove(&generation);
     let call = use_it(&world, generation);
-    is_refused(world.process(id(1)).answer(id(2), call).await, "member 3 has not these shares");
+    is_refused(
+        world.process(id(1)).answer(id(2), call).await,
+        "cosigner 3 has not confirmed having these shares",
+    );
 }
 
 /// Its operator has said that it shall leave, and it is up.
@@ -556,9 +559,9 @@ async fn shares_that_somebody_has_not_who_is_to_leave_are_not_put_in_force() {
     let ask = || one.answer(id(2), call.clone());
     let leave = Wish { threshold: Some(2), ..without(&[3]) };
     one.agree(&chain(), &leave).await.unwrap();
-    is_refused(ask().await, "member 3 has not these shares");
+    is_refused(ask().await, "cosigner 3 has not confirmed having these shares");
     world.dead.lock().unwrap().insert(id(3));
-    is_refused(ask().await, "member 3 has not these shares");
+    is_refused(ask().await, "cosigner 3 has not confirmed having these shares");
     // Only if it was gone when he said so.
     *world.has_lost.lock().unwrap() = true;
     one.agree(&chain(), &leave).await.unwrap();
@@ -585,12 +588,15 @@ async fn nobody_takes_a_share_beside_others_before_all_know_what_was_signed() {
     world.all_agree(&join).await;
     // After the leader has asked.
     let unsettles = |what: String| {
-        if what.contains("dealt") {
+        if what.contains("contributed") {
             world.disks[&id(3)].lock().unwrap().is_settled = false;
         }
     };
     let refused = world.process(id(1)).renew(&chain(), &join, &unsettles).await.unwrap_err();
-    assert!(refused.to_string().contains("has not finished an earlier change"), "{refused}");
+    assert!(
+        refused.to_string().contains("an earlier membership change or a state recovery"),
+        "{refused}"
+    );
     for member in [1, 2, 4] {
         let disk = world.disks[&id(member)].lock().unwrap();
         assert!(disk.held.keys().all(|held| held.number == 1), "{member}");
@@ -629,7 +635,7 @@ async fn a_change_that_has_stopped_in_between_ends_with_the_threshold_that_was_w
     let leave = without(&[4, 5]);
     world.all_agree(&leave).await;
     let stops = |what: String| {
-        if what.contains("in force") {
+        if what.contains("are active") {
             world.dead.lock().unwrap().insert(id(1));
         }
     };
@@ -641,7 +647,7 @@ async fn a_change_that_has_stopped_in_between_ends_with_the_threshold_that_was_w
     // Nobody remembers what was wanted: it has to be said.
     let world = World::new(Some(3), 3, 1);
     let refused = world.process(id(1)).renew(&chain(), &leave, &quiet).await.unwrap_err();
-    assert!(refused.to_string().contains("3-of-3 sign now"), "{refused}");
+    assert!(refused.to_string().contains("the threshold is currently 3-of-3"), "{refused}");
     let unknown = world.process(id(1)).renew(&chain(), &with(&[7]), &quiet).await;
     assert_eq!(unknown, Err(CustodyError::Unlisted(vec![id(7)])));
 }
@@ -651,12 +657,12 @@ async fn former_shares_are_wiped_only_where_all_use_the_new_ones() {
     let (world, generation) = made_and_not_used().await;
     let name = || chain();
     let forget = || Call::Forget { chain: name(), generation };
-    is_refused(world.process(id(1)).answer(id(2), forget()).await, "member 1 has not");
+    is_refused(world.process(id(1)).answer(id(2), forget()).await, "cosigner 1 has not");
     for member in [1, 2] {
         let call = use_it(&world, generation);
         assert_eq!(world.process(id(member)).answer(id(1), call).await, CallReply::Done);
     }
-    is_refused(world.process(id(1)).answer(id(2), forget()).await, "member 3 has not");
+    is_refused(world.process(id(1)).answer(id(2), forget()).await, "cosigner 3 has not");
     assert_eq!(world.disks[&id(1)].lock().unwrap().held.len(), 2);
 }
 
@@ -669,7 +675,7 @@ async fn what_was_signed_is_learnt_only_once_nobody_has_former_shares() {
     }
     world.disks[&id(1)].lock().unwrap().is_settled = false;
     let settle = || Call::Settle { chain: chain(), generation };
-    is_refused(world.process(id(1)).answer(id(2), settle()).await, "members 2 and 3 have not");
+    is_refused(world.process(id(1)).answer(id(2), settle()).await, "cosigners 2 and 3 have not");
     for member in [1, 2, 3] {
         let forget = Call::Forget { chain: chain(), generation };
         assert_eq!(world.process(id(member)).answer(id(1), forget).await, CallReply::Done);
@@ -688,7 +694,7 @@ async fn nobody_learns_from_a_disk_that_may_have_gone_back() {
     };
     assert!(matches!(marks().await, CallReply::Marks(Some(_))));
     world.disks[&id(2)].lock().unwrap().is_unproven = true;
-    is_refused(marks().await, "member 2");
+    is_refused(marks().await, "cosigner 2");
 }
 
 #[tokio::test]
@@ -769,7 +775,7 @@ async fn a_holder_that_is_lost_in_the_middle_of_a_change_can_be_removed() {
     let join = with(&[4]);
     world.all_agree(&join).await;
     let dies = |what: String| {
-        if what.contains("in force") {
+        if what.contains("are active") {
             world.dead.lock().unwrap().insert(id(4));
         }
     };
@@ -787,7 +793,7 @@ async fn nobody_goes_back_to_earlier_shares() {
     let call = |generation| use_it(&world, generation);
     assert_eq!(world.process(id(1)).answer(id(1), call(generation)).await, CallReply::Done);
     let former = *world.disks[&id(1)].lock().unwrap().held.keys().next().unwrap();
-    is_refused(world.process(id(1)).answer(id(2), call(former)).await, "has later shares already");
+    is_refused(world.process(id(1)).answer(id(2), call(former)).await, "already has newer shares");
 }
 
 #[tokio::test]
@@ -843,7 +849,7 @@ async fn a_part_is_only_for_who_has_the_same_dealings() {
     let CallReply::Agreed(transcript) = one.answer(id(1), agree).await else { panic!() };
     let part = |transcript| Call::Part { run: run.clone(), transcript };
     assert!(matches!(one.answer(id(2), part(transcript)).await, CallReply::Part(_)));
-    is_refused(one.answer(id(2), part(Bytes(vec![0; 32]))).await, "different dealings");
+    is_refused(one.answer(id(2), part(Bytes(vec![0; 32]))).await, "different contributions");
 }
 
 #[tokio::test]
@@ -872,7 +878,10 @@ async fn a_member_without_a_share_or_with_a_former_one_gets_a_new_one() {
         .await
         .unwrap_err()
         .to_string();
-    assert_eq!(refused, "2 members with a share of the key are needed, and only member 1 has one");
+    assert_eq!(
+        refused,
+        "2 cosigners with a share of the key are needed, but only cosigner 1 has one"
+    );
 }
 
 #[tokio::test]
@@ -886,7 +895,7 @@ async fn members_get_shares_and_lose_them_while_the_key_stays() {
     let join = with(&[4, 5]);
     let refused = world.process(id(2)).renew(&chain(), &join, &quiet).await.unwrap_err();
     assert!(
-        refused.to_string().contains("member 3 refuses: waits for its own operator"),
+        refused.to_string().contains("cosigner 3 refused: waits for its own operator"),
         "{refused}"
     );
     for member in [1, 3, 4, 5] {
@@ -898,7 +907,7 @@ async fn members_get_shares_and_lose_them_while_the_key_stays() {
     let leave = without(&[1, 5]);
     let refused = world.process(id(2)).renew(&chain(), &leave, &quiet).await.unwrap_err();
     assert!(
-        refused.to_string().contains("member 3 refuses: waits for its own operator"),
+        refused.to_string().contains("cosigner 3 refused: waits for its own operator"),
         "{refused}"
     );
     let own = world.process(id(1)).renew(&chain(), &leave, &quiet).await;

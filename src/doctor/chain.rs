@@ -35,9 +35,8 @@ pub fn compare_with_chain(
     let node = match ask(rpc) {
         Ok(node) => node,
         Err(why) => {
-            let text = format!("{rpc} does not tell the chain's height: {why}");
-            let remedy =
-                "give the address of a CometBFT node's RPC, [rpc] laddr in its config.toml";
+            let text = format!("cannot get the chain's height from {rpc}: {why}");
+            let remedy = "use the RPC address of a CometBFT node ([rpc] laddr in its config.toml)";
             return vec![Finding::problem(CHAIN, text, remedy)];
         }
     };
@@ -45,10 +44,10 @@ pub fn compare_with_chain(
     let clock = clock.map(|offset| clock_differs(&format!("the node at {rpc}"), offset));
     let Some(chain) = chains.iter().find(|chain| chain.id.as_str() == node.chain) else {
         let text = format!(
-            "the node at {rpc} is one of chain {}, which this home does not have",
+            "the node at {rpc} is on chain {}, which is not configured on this cosigner",
             node.chain
         );
-        let remedy = "give the RPC of a chain of this home, or correct the id in cosigner.toml";
+        let remedy = "use the RPC of a configured chain, or correct the chain ID in cosigner.toml";
         return [Finding::problem(CHAIN, text, remedy)].into_iter().chain(clock).collect();
     };
     // A key that was replaced has left a file, which no longer changes.
@@ -58,20 +57,21 @@ pub fn compare_with_chain(
         Some(record) => compare(&node, chain, &record, now),
         None => Finding::problem(
             CHAIN,
-            format!("chain {}: no watermark can be read in {}", chain.id, watermarks.display()),
-            "run `cosigner config check`, which says what is wrong with it",
+            format!("chain {}: no readable watermark in {}", chain.id, watermarks.display()),
+            "run `cosigner config check` for details",
         ),
     };
     let stuck = node.stuck_for.map(|age| {
         let text = format!(
-            "chain {}: the newest block of the node at {rpc} is {} minutes old",
+            "chain {}: the latest block of the node at {rpc} is {} minutes old",
             chain.id,
             age.as_secs() / 60
         );
         Finding::warning(
             CHAIN,
             text,
-            "unless the chain has halted, that node is stuck and hides later votes: name another",
+            "unless the chain has halted, that node is stuck and cannot show later votes. Use the \
+             RPC of another node",
         )
     });
     [finding].into_iter().chain(stuck).chain(clock).collect()
@@ -85,62 +85,90 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
         return Finding::warning(
             CHAIN,
             format!(
-                "chain {id}: the node is at {height} and still catching up, so nothing can be compared"
+                "chain {id}: the node is still catching up (at height {height}), so the watermark \
+                 cannot be compared"
             ),
-            "run this again when it has caught up",
+            "run `cosigner doctor` again when the node has caught up",
         );
     }
     if record.awaits_begin() {
         return Finding::ok(
             CHAIN,
-            format!("chain {id} is at {height}, and its key waits for `cosigner begin`"),
+            format!(
+                "chain {id} is at height {height}, and its key is staged until `cosigner \
+                     begin` activates it"
+            ),
         );
     }
     if let Some(suspended) = record.suspended_at() {
         return Finding::problem(
             CHAIN,
             format!(
-                "chain {id} is at {height}, and its key is suspended because of a vote at height {suspended}"
+                "chain {id} is at height {height}, and its key is suspended because of a vote at \
+                 height {suspended}"
             ),
-            "stop the other signer permanently, and run `cosigner resume`",
+            format!(
+                "stop the other signer permanently, then run `cosigner resume --chain-id \
+                     {id}`"
+            ),
         );
     }
     if !record.state().is_active() {
         return Finding::problem(
             CHAIN,
             format!(
-                "chain {id} is at {height}, and was handed over to another signer: nothing is signed"
+                "chain {id} is at height {height}, but nothing is signed because its key was \
+                 handed over to another signer"
             ),
-            "take it out of cosigner.toml. Or stop that signer for good, and give its state to `cosigner begin`",
+            format!(
+                "run `cosigner chain remove --chain-id {id}`. To take the key back instead, \
+                     stop the other signer permanently and pass its final state to `cosigner \
+                     begin`"
+            ),
         );
     }
     let next = Height::new(height.get().saturating_add(1)).unwrap_or(*height);
     if let Some(ceiling) = record.ceiling().filter(|ceiling| next > *ceiling) {
         return Finding::problem(
             CHAIN,
-            format!("chain {id} is at {height}, and nothing is signed above the ceiling {ceiling}"),
-            "nothing in a handover; else run `cosigner state ceiling --clear`, if no other signer has taken over, or was set up to",
+            format!(
+                "chain {id} is at height {height}, but nothing is signed above the ceiling \
+                     {ceiling}"
+            ),
+            format!(
+                "this is expected during a migration. Run `cosigner state ceiling --chain-id \
+                     {id} --clear` only if no other signer has taken over or has been set up to \
+                     take over"
+            ),
         );
     }
     let Some(mark) = record.hrs().map(|hrs| hrs.height) else {
-        return Finding::ok(CHAIN, format!("chain {id} is at {height}, this key has never signed"));
+        return Finding::ok(
+            CHAIN,
+            format!(
+                "chain {id} is at height {height}, and this key has \
+            never signed"
+            ),
+        );
     };
-    let text = format!("chain {id} is at {height}, the watermark at {mark}");
+    let text = format!("chain {id} is at height {height}, and the watermark is at {mark}");
     if mark > *height && mark.get().abs_diff(height.get()) > BEHIND {
         return Finding::problem(
             CHAIN,
-            format!("{text}: votes are refused until the chain is above it"),
-            "if this node stands still, ask another one. Wait, if the watermark was set above the chain on purpose; else look for what has raised it. A test network \
-             that began anew needs `cosigner state reset`",
+            format!("{text}. Votes are denied until the chain passes the watermark"),
+            "if the node is stuck, use the RPC of another node. If the watermark was raised on \
+             purpose, wait. Otherwise find out what raised it. If a testnet was restarted from \
+             genesis, see `cosigner state reset --help`",
         );
     }
     if !record.allows_rise_to(next, now, chain.height_jump) {
         return Finding::problem(
             CHAIN,
-            format!("{text}: too far for one step, votes are refused with height_jump"),
+            format!("{text}. The gap is too large, so votes are denied with height_jump"),
             format!(
-                "if {height} is right, stop the node and run `cosigner state raise --height H`, on each cosigner, with a height \
-                 that the chain has not reached yet"
+                "if height {height} is correct, stop each cosigner and run `cosigner state raise \
+                 --chain-id {id} --height H` on it, where H is a height that the chain has not \
+                 reached yet"
             ),
         );
     }
@@ -218,10 +246,10 @@ mod tests {
         };
         let record = Record::floor(height(50_000), TODAY);
         for (at, level, says) in [
-            (50_000, Level::Ok, "chain c-1 is at 50000, the watermark at 50000"),
-            (49_995, Level::Ok, "at 49995"),
-            (55_000, Level::Ok, "at 55000"),
-            (49_000, Level::Problem, "votes are refused until the chain is above it"),
+            (50_000, Level::Ok, "chain c-1 is at height 50000, and the watermark is at 50000"),
+            (49_995, Level::Ok, "at height 49995"),
+            (55_000, Level::Ok, "at height 55000"),
+            (49_000, Level::Problem, "Votes are denied until the chain passes the watermark"),
             (61_000, Level::Problem, "height_jump"),
         ] {
             let found = of(&record, at, false);
@@ -243,17 +271,17 @@ mod tests {
         let (chain, key) = (ChainId::new("c-1").unwrap(), KeyId::from_bytes([1; 32]));
         let now = SystemTime::now();
         let look = |rpc: &RpcUrl| compare_with_chain(rpc, &chains(), watermarks.path(), TODAY);
-        assert!(look(&node("c-1", 9, now))[0].text.contains("no watermark can be read"));
+        assert!(look(&node("c-1", 9, now))[0].text.contains("no readable watermark"));
         let record = Record::floor(height(8), TODAY);
         WatermarkFile::create(watermarks.path(), &chain, &key, &record).unwrap();
 
         let found = look(&node("c-1", 9, now));
         assert_eq!(found.len(), 1, "{found:?}");
-        assert_eq!(found[0].text, "chain c-1 is at 9, the watermark at 8");
+        assert_eq!(found[0].text, "chain c-1 is at height 9, and the watermark is at 8");
         let found = look(&node("c-1", 9, now - Duration::from_secs(100)));
-        assert!(found[1].text.ends_with(" s behind this machine's"), "{found:?}");
+        assert!(found[1].text.ends_with(" s behind the local clock"), "{found:?}");
         let found = look(&node("c-2", 9, now));
-        assert!(found[0].text.contains("is one of chain c-2, which this home does not have"));
+        assert!(found[0].text.contains("is on chain c-2, which is not configured"));
         let closed = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
         let found = look(&format!("http://{closed}").parse().unwrap());
         assert!(found[0].text.contains("Connection refused"), "{found:?}");

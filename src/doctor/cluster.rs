@@ -68,8 +68,8 @@ pub fn reach_members(
             answers.into_iter().flat_map(|(member, answer)| of_member(&member, answer)).collect()
         }
         Err(why) => {
-            let text = format!("the members cannot be asked: {why}");
-            vec![Finding::problem(MEMBERS, text, "correct that, and run this again")]
+            let text = format!("cannot contact the other cosigners: {why}");
+            vec![Finding::problem(MEMBERS, text, "fix this, then run `cosigner doctor` again")]
         }
     }
 }
@@ -85,10 +85,10 @@ pub fn refusing_members(
     let answers = ask_all(cluster, me, identity, certificates)?.into_iter();
     let refusing = answers.filter_map(|(member, answer)| {
         let why = match answer.err()? {
-            Unreached::NotListening => "it does not listen".to_owned(),
-            Unreached::Network(why) => format!("it cannot be reached: {why}"),
+            Unreached::NotListening => "it is not listening".to_owned(),
+            Unreached::Network(why) => format!("it is unreachable: {why}"),
             Unreached::OtherCertificate(found) => {
-                format!("it shows {found}, which is not accepted here")
+                format!("it presents the certificate {found}, which this cosigner does not accept")
             }
             Unreached::Refused(_) => "it does not accept the certificate".to_owned(),
         };
@@ -118,36 +118,42 @@ fn ask_all(
 
 fn of_member(member: &Member, answer: Result<Reached, Unreached>) -> Vec<Finding> {
     let Member { id, address, certificate } = member;
-    let who = format!("member {id} at {address}");
+    let who = format!("cosigner {id} at {address}");
     let finding = match answer {
         Ok(Reached { took, offset }) => {
             let ms = took.as_secs_f64() * 1000.0;
-            let text = format!("{who} has its certificate, connected in {ms:.1} ms");
-            let clock = offset.map(|offset| clock_differs(&format!("member {id}"), &offset));
+            let text = format!("{who} has the expected certificate (connected in {ms:.1} ms)");
+            let clock = offset.map(|offset| clock_differs(&format!("cosigner {id}"), &offset));
             return [Finding::ok(MEMBERS, text)].into_iter().chain(clock).collect();
         }
         Err(Unreached::NotListening) => Finding::warning(
             MEMBERS,
-            format!("{who} does not listen, or a firewall refuses"),
-            format!("start member {id}; if it runs, open its port to this machine"),
+            format!("{who} is not listening, or a firewall is rejecting the connection"),
+            format!("start cosigner {id}. If it is already running, open its port to this machine"),
         ),
         Err(Unreached::Network(why)) => Finding::problem(
             MEMBERS,
-            format!("{who} cannot be reached: {why}"),
-            "check the address, its machine, and the firewalls in between: docs/setup.md lists the ports",
+            format!("{who} is unreachable: {why}"),
+            "check the address, the machine and any firewalls in between. See docs/setup.md for \
+             the ports",
         ),
         Err(Unreached::OtherCertificate(found)) => Finding::problem(
             MEMBERS,
-            format!("{who} shows the certificate {found}, expected is {certificate}"),
+            format!("{who} presents the certificate {found}, but {certificate} was expected"),
             format!(
-                "correct the address, or give all members the cluster.toml of one split; if member {id} was renewed, run \
-                 `cosigner certificate accept` here"
+                "correct the address, or make sure that all cosigners have the cluster.toml from \
+                 the same key split. If the certificate was rotated, run `cosigner certificate \
+                 show` on cosigner {id}. If the fingerprint matches, run `cosigner certificate \
+                 accept {id} {found}` here"
             ),
         ),
         Err(Unreached::Refused(why)) => Finding::problem(
             MEMBERS,
-            format!("{who} refuses this member: {why}"),
-            format!("compare cluster.toml here and at member {id}: both have to be of one split"),
+            format!("{who} is rejecting this cosigner: {why}"),
+            format!(
+                "compare cluster.toml here and on cosigner {id}. Both must come from the same \
+                     key split"
+            ),
         ),
     };
     vec![finding]
@@ -160,7 +166,7 @@ async fn reach(
 ) -> Result<Reached, Unreached> {
     let began = Instant::now();
     let network = |why: &dyn Error| Unreached::Network(why.to_string());
-    let late = || Unreached::Network(format!("no answer within {} s", TIMEOUT.as_secs()));
+    let late = || Unreached::Network(format!("no response within {} s", TIMEOUT.as_secs()));
     let tls = client_config(identity, member.id, certificates).map_err(|why| network(&why))?;
     let connected = timeout(TIMEOUT, async {
         let tcp = TcpStream::connect(&member.address).await.map_err(|why| match why.kind() {
@@ -196,43 +202,53 @@ async fn time_of_answer(stream: TlsStream<TcpStream>) -> Result<SystemTime, Stri
     let answer = asked.await.map_err(|why| root_cause(&why))?;
     let date = answer.headers().get(DATE).and_then(|date| date.to_str().ok());
     let date = date.and_then(|date| httpdate::parse_http_date(date).ok());
-    date.ok_or_else(|| "its answer does not have the time".to_owned())
+    date.ok_or_else(|| "its response has no valid Date header".to_owned())
 }
 
 /// Checks what the running node says of itself and of its links. `version` is that of this program.
 pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
     let mut findings = vec![if status.version == version {
-        Finding::ok(VERSION, format!("the running node is this program, {version}"))
+        Finding::ok(
+            VERSION,
+            format!(
+                "the running cosigner and this binary are both version \
+            {version}"
+            ),
+        )
     } else {
         Finding::warning(
             VERSION,
-            format!("the running node is {}, this program is {version}", status.version),
-            "restart the node, one cosigner after the other",
+            format!(
+                "the running cosigner is version {}, but this binary is version {version}",
+                status.version
+            ),
+            "restart the cosigners one at a time",
         )
     }];
     findings.extend(status.not_ready_lines().iter().map(|line| {
-        let text = format!("the running node is not ready: {line}");
+        let text = format!("the running cosigner is not ready: {line}");
         let mut limited = status.chains.iter().filter(|chain| chain.ceiling.is_some());
         match (line.reason(), &line.explanation) {
             // Before go-live the validator still has its old signer, and a new cluster no key.
-            (Some(NotReady::NoValidator), _) => {
-                Finding::warning(READY, text, "start the validator")
-            }
+            (Some(NotReady::NoValidator), _) => Finding::warning(READY, text, "start the node"),
             (Some(NotReady::CeilingReached), None) if limited.all(|chain| chain.awaits_begin()) => {
-                Finding::warning(READY, text, "nothing yet: its key waits for `cosigner begin`")
+                Finding::warning(
+                    READY,
+                    text,
+                    "no action is needed yet. The key is staged until \
+                    `cosigner begin` activates it",
+                )
             }
             (Some(NotReady::NoKey), Some(remedy)) => {
-                Finding::warning(READY, "the running node has no key yet", remedy)
+                Finding::warning(READY, "the running cosigner has no key yet", remedy)
             }
-            _ => Finding::problem(
-                READY,
-                text,
-                "look up the first word after the colon in docs/operation.md, words of readyz",
-            ),
+            _ => {
+                Finding::problem(READY, text, "look up the reason code in docs/reference/codes.md")
+            }
         }
     }));
     if status.ready {
-        findings.push(Finding::ok(READY, "the running node is ready"));
+        findings.push(Finding::ok(READY, "the running cosigner is ready"));
     }
     // Its own reasons stand above, and links below.
     let besides =
@@ -248,24 +264,29 @@ pub fn look_at_status(status: &Status, version: &str) -> Vec<Finding> {
     let others = || status.members.iter().filter(|member| member.id != status.node_id);
     let apart = others().filter_map(|member| {
         let theirs = member.version.as_ref().filter(|theirs| **theirs != status.version)?;
-        let text = format!("member {} runs {theirs}, this one {}", member.id, status.version);
-        let remedy = "upgrade the members one after the other, until all run the same version";
+        let text = format!(
+            "cosigner {} is running version {theirs}, but this cosigner is running {}",
+            member.id, status.version
+        );
+        let remedy = "upgrade the cosigners one at a time until all run the same version";
         Some(Finding::warning(VERSION, text, remedy))
     });
     findings.extend(apart);
     findings.extend(others().map(|member| {
         let MemberStatus { id, address, connected, rtt_ms, .. } = member;
-        let who = format!("member {id} at {address}");
+        let who = format!("cosigner {id} at {address}");
         if let Some(refusal) = &member.refusal {
             return Finding::problem(MEMBERS, &refusal.text, &refusal.remedy);
         }
         if !connected {
-            let remedy = format!("start member {id}; if it runs, its log and this node's say why");
+            let remedy = format!(
+                "start cosigner {id}. If it is already running, check the logs of \
+                both cosigners"
+            );
             return Finding::problem(MEMBERS, format!("{who} is not connected"), remedy);
         }
-        let rtt =
-            rtt_ms.map_or_else(String::new, |rtt| format!(", a round trip takes {rtt:.1} ms"));
-        Finding::ok(MEMBERS, format!("{who} is connected, with its certificate{rtt}"))
+        let rtt = rtt_ms.map_or_else(String::new, |rtt| format!(" (round trip {rtt:.1} ms)"));
+        Finding::ok(MEMBERS, format!("{who} is connected with the expected certificate{rtt}"))
     }));
     findings
 }
@@ -329,18 +350,18 @@ mod tests {
         };
         let refused = reach(&accept_once(other));
         assert_eq!(refused.level, Level::Problem);
-        assert!(refused.text.contains("refuses this member"), "{refused:?}");
+        assert!(refused.text.contains("is rejecting this cosigner"), "{refused:?}");
         let stranger = Identity::generate().unwrap();
         let other = reach(&accept_once(&stranger));
         assert_eq!(other.level, Level::Problem);
-        let shows = format!("shows the certificate {}", stranger.pin());
+        let shows = format!("presents the certificate {}", stranger.pin());
         assert!(other.text.contains(&shows), "{other:?}");
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         thread::spawn(move || drop(listener.accept()));
         let silent = reach(&address);
         assert_eq!(silent.level, Level::Problem);
-        assert!(silent.text.contains("cannot be reached"), "{silent:?}");
+        assert!(silent.text.contains("is unreachable"), "{silent:?}");
     }
 
     #[test]
@@ -352,7 +373,7 @@ mod tests {
         let told = answer(Some("9 s ahead of".to_owned()));
         assert_eq!([told[0].level, told[1].level], [Level::Ok, Level::Warning]);
         assert!(
-            told[1].text.contains("the clock of member 2 is at least 9 s ahead of this machine"),
+            told[1].text.contains("the clock of cosigner 2 is at least 9 s ahead of the local"),
             "{told:?}"
         );
         assert_eq!(answer(None).len(), 1);

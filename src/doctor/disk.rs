@@ -107,16 +107,18 @@ impl Drop for TestFile {
 }
 
 fn not_written(state: &Path, why: &io::Error) -> Finding {
-    let text = format!("nothing can be written to {}: {why}", state.display());
+    let text = format!("cannot write to {}: {why}", state.display());
     let owner = fs::metadata(state).map(|state| user_name(state.uid()));
     let remedy = match (why.kind(), owner) {
         (io::ErrorKind::PermissionDenied, Ok(owner)) => {
-            format!("run this as the node's user: sudo -u {owner} cosigner doctor")
+            format!("run this command as the cosigner's user: sudo -u {owner} cosigner doctor")
         }
         (io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded, _) => {
-            "make room on this disk".to_owned()
+            "free up space on this disk".to_owned()
         }
-        _ => "see what the kernel's log says about this disk; replace it if it fails".to_owned(),
+        _ => "check the kernel log for disk errors, and replace the disk if it is \
+              failing"
+            .to_owned(),
     };
     Finding::problem(WRITES, text, remedy)
 }
@@ -128,17 +130,17 @@ fn write_times(times: &[Duration]) -> Finding {
     let median = sorted.get(sorted.len() / 2).copied().unwrap_or_default();
     let worst = sorted.last().copied().unwrap_or_default();
     let text = format!(
-        "a synchronous write takes {:.1} ms, the longest of {} took {:.1} ms",
+        "synchronous writes take {:.1} ms (the slowest of {} took {:.1} ms)",
         median.as_secs_f64() * 1000.0,
         times.len(),
         worst.as_secs_f64() * 1000.0
     );
     let remedy =
-        "move the home to an SSD that nothing else writes to: each vote waits for one such write";
+        "move the home directory to a dedicated SSD. Every vote waits for one synchronous write";
     if median > TOO_SLOW || worst > VOTE_TIMEOUT {
-        Finding::problem(WRITES, format!("{text}: votes will be late"), remedy)
+        Finding::problem(WRITES, format!("{text}, so votes will be late"), remedy)
     } else if median > SLOW || worst > TOO_SLOW {
-        Finding::warning(WRITES, format!("{text}: that is slow"), remedy)
+        Finding::warning(WRITES, format!("{text}, which is slow"), remedy)
     } else {
         Finding::ok(WRITES, text)
     }
@@ -170,22 +172,29 @@ fn file_system(state: &Path, mounts: &str) -> Finding {
     let Some(Mount { kind, options }) = mount_of(state, mounts) else {
         return Finding::warning(
             FILE_SYSTEM,
-            format!("the kernel does not say which file system {at} is on"),
-            "make sure that it is a local one, as ext4 or XFS",
+            format!("cannot determine which file system {at} is on"),
+            "make sure that it is a local file system, such as ext4 or XFS",
         );
     };
     let family = kind.split('.').next().unwrap_or(kind);
     let (what, remedy) = if IN_MEMORY.contains(&kind) {
-        ("it is lost at each reboot", "move the home to a local disk")
+        ("its contents are lost on every reboot", "move the home directory to a local disk")
     } else if LAYERED.contains(&kind) {
-        ("it is lost with the container", "mount a volume of a local disk for the home")
+        (
+            "its contents are lost when the container is removed",
+            "put the home directory on a \
+            volume that is backed by a local disk",
+        )
     } else if REMOTE.contains(&family) {
         (
-            "a network or shared file system may not keep synchronous writes and locks",
-            "move the home to a local disk, with ext4 or XFS",
+            "a network or shared file system may not honor synchronous writes and locks",
+            "move the home directory to a local disk with ext4 or XFS",
         )
     } else if options.split(',').any(|option| option == "nobarrier" || option == "barrier=0") {
-        ("without write barriers a power cut can undo a write", "mount it without `nobarrier`")
+        (
+            "write barriers are disabled, so a power cut can undo a write",
+            "mount it without `nobarrier`",
+        )
     } else {
         return Finding::ok(FILE_SYSTEM, format!("{at} is on {kind}"));
     };
@@ -197,16 +206,16 @@ fn free_space(state: &Path) -> Finding {
     match statvfs(state) {
         Ok(disk) => room(state, disk.f_bavail.saturating_mul(disk.f_frsize)),
         Err(why) => {
-            let text = format!("the free space of {} cannot be read: {why}", state.display());
-            Finding::warning(FREE_SPACE, text, "run `df` there")
+            let text = format!("cannot read the free space of {}: {why}", state.display());
+            Finding::warning(FREE_SPACE, text, "check it with `df`")
         }
     }
 }
 
 fn room(state: &Path, free: u64) -> Finding {
-    let text = format!("{} MiB are free in {}", free / MIB, state.display());
-    let remedy =
-        "make room, or move the home to a larger disk: a node that cannot write signs nothing";
+    let text = format!("{} MiB free in {}", free / MIB, state.display());
+    let remedy = "free up space, or move the home directory to a larger disk. A cosigner that cannot write \
+         cannot sign";
     match free {
         ..NO_SPACE => Finding::problem(FREE_SPACE, text, remedy),
         NO_SPACE..LITTLE_SPACE => Finding::warning(FREE_SPACE, text, remedy),
@@ -216,24 +225,26 @@ fn room(state: &Path, free: u64) -> Finding {
 
 /// Checks where the witness is, which lets a restarted node sign without waiting for others.
 fn boot_record_place(place: Option<&Path>, mounts: &str) -> Finding {
-    let remedy = "keep `RuntimeDirectory=cosigner` in the unit, as the package's has it, or set `witness_dir`: \
-                  docs/restarts.md";
+    let remedy = "keep `RuntimeDirectory=cosigner` in the systemd unit, as in the packaged one, or \
+                  set `witness_dir`. See docs/restarts.md";
     let Some(place) = place else {
         return Finding::warning(
             WITNESS,
-            "no place for the witness is known yet, which is normal before the first start by systemd; without one, each restart is like a reboot",
+            "no directory for the boot record is known yet, which is normal before systemd first \
+             starts the cosigner. Without one, every restart is treated as a reboot",
             remedy,
         );
     };
     let at = place.display();
     match mount_of(place, mounts) {
         Some(Mount { kind, .. }) if IN_MEMORY.contains(&kind) => {
-            Finding::ok(WITNESS, format!("the witness is in memory, in {at}"))
+            Finding::ok(WITNESS, format!("the boot record is kept in memory, in {at}"))
         }
         _ => Finding::warning(
             WITNESS,
             format!(
-                "{at} is not in memory, so no witness is kept there, and each restart is like a reboot"
+                "{at} is not on an in-memory file system, so no boot record is kept there and \
+                 every restart is treated as a reboot"
             ),
             remedy,
         ),
@@ -274,7 +285,7 @@ mod tests {
         assert_eq!(of(1, 30).level, Level::Ok);
         assert_eq!(
             of(1, 30).text,
-            "a synchronous write takes 1.0 ms, the longest of 10 took 30.0 ms"
+            "synchronous writes take 1.0 ms (the slowest of 10 took 30.0 ms)"
         );
         assert_eq!(of(20, 30).level, Level::Warning);
         assert_eq!(of(1, 200).level, Level::Warning);

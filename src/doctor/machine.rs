@@ -44,16 +44,17 @@ pub fn lock_holder(file: &Path) -> Option<u32> {
 /// Whether a time service has set the clock. `timedatectl` hands on what the kernel says, whichever service it is.
 fn clock(answer: Option<&str>) -> Finding {
     match answer.map(str::trim) {
-        Some("yes") => Finding::ok(CLOCK, "the kernel says that the clock is synchronised"),
+        Some("yes") => Finding::ok(CLOCK, "the clock is synchronized"),
         Some("no") => Finding::warning(
             CLOCK,
-            "the kernel says that the clock is not synchronised",
+            "the clock is not synchronized",
             "run `timedatectl set-ntp true`, or install chrony",
         ),
         _ => Finding::warning(
             CLOCK,
-            "whether the clock is synchronised is not known: timedatectl does not answer here",
-            "in a container, run `timedatectl` on its host; elsewhere, check your time service",
+            "cannot tell whether the clock is synchronized, because timedatectl is unavailable or \
+             not responding",
+            "in a container, run `timedatectl` on the host. Otherwise check your time service",
         ),
     }
 }
@@ -86,8 +87,8 @@ pub(super) fn clock_offset(
 pub(super) fn clock_differs(whose: &str, offset: &str) -> Finding {
     Finding::warning(
         CLOCK,
-        format!("the clock of {whose} is at least {offset} this machine's"),
-        "run `timedatectl` on both machines, and switch the time service on where it is off",
+        format!("the clock of {whose} is at least {offset} the local clock"),
+        "run `timedatectl` on both machines, and enable time synchronization where it is off",
     )
 }
 
@@ -97,16 +98,26 @@ fn swap(root: &Path, node: Option<u32>) -> Finding {
     let paths = swaps.lines().skip(1).filter_map(|line| line.split_whitespace().next());
     let open: Vec<&str> = paths.filter(|path| !is_safe_swap(root, Path::new(path))).collect();
     if open.is_empty() {
-        return Finding::ok(SWAP, "there is no swap that is not encrypted");
+        return Finding::ok(SWAP, "there is no unencrypted swap");
     }
     let open = open.join(", ");
     if node.is_some_and(|node| never_swaps(root, node)) {
-        return Finding::ok(SWAP, format!("{open} is not encrypted, but the node does not swap"));
+        return Finding::ok(
+            SWAP,
+            format!(
+                "swap on {open} is not encrypted, but swapping is \
+            disabled for the cosigner"
+            ),
+        );
     }
     Finding::warning(
         SWAP,
-        format!("{open} is swap that is not encrypted: keys and shares could be written there"),
-        "run the node with `MemorySwapMax=0`, as the package's unit does, or run `swapoff -a`",
+        format!(
+            "swap on {open} is not encrypted, so keys and shares could be written to disk in \
+                 plaintext"
+        ),
+        "run the cosigner with `MemorySwapMax=0`, as the packaged systemd unit does, or run \
+         `swapoff -a`",
     )
 }
 
@@ -152,11 +163,11 @@ fn never_swaps(root: &Path, process: u32) -> bool {
 fn core_dumps() -> Finding {
     match dumpable_behavior() {
         Ok(DumpableBehavior::NotDumpable) => {
-            Finding::ok(CORE_DUMPS, "the node's memory is kept out of core dumps")
+            Finding::ok(CORE_DUMPS, "the cosigner's memory is excluded from core dumps")
         }
         _ => Finding::warning(
             CORE_DUMPS,
-            "this system does not let the node keep its memory out of core dumps",
+            "the cosigner cannot exclude its memory from core dumps on this system",
             "run `sysctl -w 'kernel.core_pattern=|/bin/false'` on this machine",
         ),
     }
@@ -184,9 +195,9 @@ mod tests {
         assert_eq!(clock(Some("yes\n")).level, Level::Ok);
         let off = clock(Some("no\n"));
         assert_eq!(off.level, Level::Warning);
-        assert!(off.text.contains("is not synchronised"), "{off:?}");
+        assert!(off.text.contains("is not synchronized"), "{off:?}");
         for answer in [None, Some("")] {
-            assert!(clock(answer).text.contains("is not known"), "{answer:?}");
+            assert!(clock(answer).text.contains("cannot tell"), "{answer:?}");
         }
         assert_eq!(answer_of("echo").unwrap(), "show --property=NTPSynchronized --value\n");
         assert_eq!(answer_of("/nowhere/timedatectl"), None);

@@ -50,14 +50,14 @@ fn reach(ValidatorSettings { chain, address, .. }: &ValidatorSettings) -> Findin
         }
         Err(error) => Finding::warning(
             CHECK,
-            format!("chain {chain}: {address} cannot be reached: {error}"),
+            format!("chain {chain}: {address} is unreachable: {error}"),
             "check the address and the firewall before you stop the old signer",
         ),
     }
 }
 
 fn connect_by_name(host: &str, port: u16) -> io::Result<()> {
-    let mut result = Err(io::Error::other("the name has no address"));
+    let mut result = Err(io::Error::other("the host name does not resolve to an address"));
     for address in (host, port).to_socket_addrs()? {
         result = result.or_else(|_| connect(address));
     }
@@ -73,6 +73,6 @@ fn find_socket(path: &Path) -> io::Result<()> {
     if path.metadata()?.file_type().is_socket() {
         Ok(())
     } else {
-        Err(io::Error::other("it is not a socket"))
+        Err(io::Error::other("the path is not a socket"))
     }
 }

@@ -190,10 +190,10 @@ impl<'m> Record<'m> {
             InBlock::Absent if is_missed => (word, format!("not in the block: {text}"), true),
             InBlock::Absent => ("absent", self.absent(height, signed.as_ref(), &text), true),
             InBlock::Commit | InBlock::Nil if signed.is_some() && word != "behind" => {
-                (word, format!("{text}. It is in the block"), false)
+                (word, format!("{text}. The vote is in the block"), false)
             }
             InBlock::Commit => ("signed", in_block_anyway(word), false),
-            InBlock::Nil => ("nil", "the block has it as a vote for no block".to_owned(), false),
+            InBlock::Nil => ("nil", "the vote is in the block as a nil vote".to_owned(), false),
         };
         Verdict { word, text, is_missed }
     }
@@ -205,13 +205,17 @@ impl<'m> Record<'m> {
             let why = if why.is_empty() { String::new() } else { format!(": {why}") };
             return (
                 "late",
-                format!("signed only {} after the first request{why}", seconds(waited)),
+                format!("signed late, {} after the first request{why}", seconds(waited)),
             );
         }
         if is_made_up {
-            let text = "the chain had gone on before the validator asked for this vote: its node was behind the chain, and made up for it";
+            let text = "the node was catching up and requested this vote after the block was \
+                        committed";
             let cause = self.cause(height, Some(member));
-            let cause = cause.as_deref().unwrap_or("No request had failed before: look at the log of the node, and at whether it had a cosigner");
+            let cause = cause.as_deref().unwrap_or(
+                "No earlier request failed. Check the node's \
+                log, and whether the node was connected to a cosigner",
+            );
             return ("behind", format!("{text}. {cause}"));
         }
         if answered.nil {
@@ -220,22 +224,26 @@ impl<'m> Record<'m> {
             let was_served = before.is_some_and(|it| it.member == member && it.is_in_time());
             let cause = match self.cause(height, Some(member)) {
                 Some(cause) => cause,
-                None if was_served => "The cause is the network of the node or the proposer, not the signer".to_owned(),
-                None => "The node may have waited for a cosigner before: see the heights before this one".to_owned(),
+                None if was_served => "The cause is the node's network or the proposer, not the \
+                    signer"
+                    .to_owned(),
+                None => "The node may have been waiting for a cosigner. Check the preceding \
+                         heights"
+                    .to_owned(),
             };
             let text = format!(
-                "signed for no block by member {member}, after {took} ms: the validator had seen no complete proposal with enough \
-                 prevotes in time. {cause}"
+                "cosigner {member} signed a nil vote in {took} ms. The node had not seen a \
+                 complete proposal with enough prevotes in time. {cause}"
             );
             return ("nil", text);
         }
-        let in_time = format!("member {member} answered its validator after {took} ms");
+        let in_time = format!("cosigner {member} responded to the node in {took} ms");
         if let Some(failover) = self.failover(member, height).filter(|it| it.height == height) {
             let word = if failover.is_cosigners_fault { "late" } else { "asked_late" };
-            return (word, format!("the node {}; then {in_time}", failover.text));
+            return (word, format!("the node {}. Then {in_time}", failover.text));
         }
         match lateness(self.pace.pause(member, height)) {
-            Some(late) => ("asked_late", format!("{late}; then {in_time}")),
+            Some(late) => ("asked_late", format!("{late}. Then {in_time}")),
             None => ("signed", format!("signed in time: {in_time}")),
         }
     }
@@ -276,23 +284,29 @@ impl<'m> Record<'m> {
             return format!("not in the block, and {text}{cause}");
         };
         let cause = cause.as_deref().unwrap_or(
-            "The node asked when the chain had gone on, or its vote did not reach the proposer: look at its log and its peers",
+            "Either the node requested the vote after the chain had moved on, or the vote did not \
+             reach the proposer. Check the node's log and its peers",
         );
         let took = ms(answered.took_us);
         format!(
-            "not in the block, though member {member} answered its validator after {took} ms. {cause}"
+            "not in the block, although cosigner {member} responded to the node in {took} ms. \
+             {cause}"
         )
     }
 }
 
-const NOT_IN_SET: &str = "the validator was not in the validator set, because it was jailed or not bonded: no vote was due";
+const NOT_IN_SET: &str = "no vote was due, because the validator was not in the validator set \
+                          (jailed or not bonded)";
 
 /// The block has a vote that the members took for missed, or do not know.
 fn in_block_anyway(word: &str) -> String {
     match word {
-        "behind" | "forgotten" | "not_reached" => "it is in the block".to_owned(),
-        _ => "it is in the block, though no member remembers that it was signed here: make sure that no other signer has this key"
-            .to_owned(),
+        "behind" | "forgotten" | "not_reached" => "the vote is in the block".to_owned(),
+        _ => {
+            "the vote is in the block, but no cosigner has a record of signing it. Make sure that \
+              no other signer has this key"
+                .to_owned()
+        }
     }
 }
 
@@ -300,7 +314,7 @@ fn in_block_anyway(word: &str) -> String {
 fn refused(what: &str, member: u16, answered: &Answered) -> (&'static str, String) {
     let why = &answered.why;
     if answered.outcome == "denied" {
-        let text = format!("{what} denied by the double-sign rule ({}): {why}", answered.reason);
+        let text = format!("{what} denied by double-sign protection ({}): {why}", answered.reason);
         return ("denied", text);
     }
     // Every reason of a failure has a word of its own in the metrics.
@@ -312,10 +326,19 @@ fn refused(what: &str, member: u16, answered: &Answered) -> (&'static str, Strin
         "settings" => "settings",
         _ => "late",
     };
-    let end =
-        if answered.outcome == "given_up" { "; the validator went on without it" } else { "" };
+    let end = if answered.outcome == "given_up" {
+        ", and the node continued without the vote"
+    } else {
+        ""
+    };
     let took = ms(answered.took_us);
-    (verdict, format!("{what} not signed: {why}. Member {member} said so after {took} ms{end}"))
+    (
+        verdict,
+        format!(
+            "{what} not signed: {why}. Cosigner {member} reported the failure after \
+                       {took} ms{end}"
+        ),
+    )
 }
 
 /// No validator asked for the precommit, as far as the reachable members remember.
@@ -342,37 +365,38 @@ fn not_asked(height: i64, members: &[MemberPart]) -> (&'static str, String) {
     let away = silent(members).len();
     let away = match away {
         0 => String::new(),
-        1 => " (1 member gave no answer and may know more)".to_owned(),
-        away => format!(" ({away} members gave no answer and may know more)"),
+        1 => " (1 cosigner did not respond and may know more)".to_owned(),
+        away => format!(" ({away} cosigners did not respond and may know more)"),
     };
     if newest == 0 {
-        return ("forgotten", format!("no member remembers a vote of this chain{away}"));
+        return ("forgotten", format!("no cosigner has a record of any vote on this chain{away}"));
     }
     if height > newest {
-        return ("not_reached", format!("the newest height with a vote is {newest}{away}"));
+        return ("not_reached", format!("the latest height with a vote is {newest}{away}"));
     }
     if height < oldest {
-        return ("forgotten", format!("the oldest height that is remembered is {oldest}{away}"));
+        return ("forgotten", format!("the vote history only goes back to height {oldest}{away}"));
     }
     // The others took part, so somebody has asked.
     if of_height.iter().any(|(_, event)| event.step == 3) {
-        let text = "members took part in this precommit, but the one that answered the validator was restarted since, \
-                    or gives no answer now";
+        let text = "cosigners took part in this precommit, but the cosigner that served the node \
+                    has since restarted or is not responding";
         return ("forgotten", format!("{text}{away}"));
     }
     let before = events(members).filter(|(_, event)| event.height < height);
     let before = before.map(|(_, event)| event.at).max();
     if !has_prevote && may_be_forgotten(members, before) {
-        let text = "no member remembers this vote, and those that may have signed it were restarted since, or give no \
-                    answer now";
+        let text = "no cosigner has a record of this vote. The cosigners that may have signed it \
+                    have since restarted or are not responding";
         return ("forgotten", format!("{text}{away}"));
     }
     let text = if has_prevote {
-        "a prevote was signed, but no validator asked for the precommit: the node saw no majority of prevotes in time, or \
-         it stopped or lost its connection in between. Look at the log of the node"
+        "a prevote was signed, but no node requested the precommit. The node did not see a \
+         majority of prevotes in time, or it stopped or disconnected after the prevote. Check the \
+         node's log"
     } else {
-        "no validator asked for this vote: the node was down, behind, or not connected to any cosigner. Look at the log \
-         of the node, and at `cosigner status` for its connection"
+        "no node requested this vote. The node was offline, catching up, or not connected to any \
+         cosigner. Check the node's log, and check its connection with `cosigner status`"
     };
     ("never_asked", format!("{text}{away}"))
 }
@@ -393,14 +417,15 @@ fn outage(height: i64, members: &[MemberPart]) -> Option<String> {
     let failed = answers.filter(|(event, it)| event.height <= height && !it.is_signed());
     let (event, answered) = failed.max_by_key(|(event, _)| event.at)?;
     let kind = if event.step == 2 { "prevote" } else { "precommit" };
-    Some(format!("The {kind} of height {} had failed before: {}", event.height, answered.why))
+    Some(format!("The {kind} at height {} had failed earlier: {}", event.height, answered.why))
 }
 
 /// Whether the validator asked much later than its votes are usually apart, though it was not behind.
 fn lateness(pause: Option<(u64, u64)>) -> Option<String> {
     let (waited, usual) = pause.map(|(waited, usual)| (seconds(waited), seconds(usual)))?;
     Some(format!(
-        "asked late: {waited} after the height before, usually {usual}: the chain or the node stood still"
+        "the chain or the node stalled, so the request came {waited} after the previous height \
+         instead of the usual {usual}"
     ))
 }
 
@@ -442,7 +467,7 @@ pub(super) mod tests {
     fn a_vote_in_time_is_told_with_the_member_that_answered() {
         let members = vec![part(1, vec![]), part(2, signed(1..=9))];
         let (word, text) = verdict(5, members);
-        assert_eq!((word.as_str(), text.contains("member 2")), ("signed", true), "{text}");
+        assert_eq!((word.as_str(), text.contains("cosigner 2")), ("signed", true), "{text}");
     }
 
     #[test]
@@ -477,8 +502,8 @@ pub(super) mod tests {
             verdict(8, vec![part(1, events)])
         };
         let (word, text) = late(100);
-        assert_eq!((word.as_str(), text.contains("behind the chain")), ("behind", true));
-        assert!(late(1000).1.contains("stood still"), "{text}");
+        assert_eq!((word.as_str(), text.contains("was catching up")), ("behind", true));
+        assert!(late(1000).1.contains("stalled"), "{text}");
     }
 
     #[test]
@@ -493,20 +518,20 @@ pub(super) mod tests {
         assert!(word == "denied" && text.contains("conflicting_data") && text.contains("so it is"));
         assert_eq!(refuse("failed", "no_quorum").0, "no_quorum");
         let (word, text) = refuse("given_up", "disk");
-        assert!(word == "disk" && text.contains("went on without"), "{text}");
+        assert!(word == "disk" && text.contains("continued without"), "{text}");
     }
 
     #[test]
     fn without_a_request_it_tells_what_else_is_known() {
         let around = || part(1, vec![answered(4, 3, "signed"), answered(6, 3, "signed")]);
         let prevote = part(2, vec![answered(5, 2, "signed")]);
-        assert!(verdict(5, vec![around()]).1.contains("down, behind"));
+        assert!(verdict(5, vec![around()]).1.contains("offline, catching up"));
         assert!(verdict(5, vec![around(), prevote]).1.contains("a prevote was signed"));
         assert_eq!(verdict(7, vec![around()]).0, "not_reached");
         assert_eq!(verdict(3, vec![around()]).0, "forgotten");
         let away = Part::Unreachable { unreachable: "no route".to_owned() };
         let (word, text) = verdict(5, vec![MemberPart { member: 3, part: away }]);
-        assert!(word == "forgotten" && text.contains("1 member gave no answer"), "{text}");
+        assert!(word == "forgotten" && text.contains("1 cosigner did not respond"), "{text}");
     }
 
     #[test]
@@ -556,15 +581,15 @@ pub(super) mod tests {
         let record = Record::of(&members, &blocks);
         let expected = [
             ("signed", false, "signed in time"),
-            ("signed", false, "It is in the block"),
+            ("signed", false, "The vote is in the block"),
             ("absent", true, "did not reach the proposer"),
             ("no_quorum", true, "not in the block: precommit not signed"),
             ("not_in_set", false, "jailed"),
             ("signed", false, "no other signer"),
-            ("nil", false, "for no block"),
-            ("absent", true, "height 4 had failed before"),
-            ("signed", false, "It is in the block"),
-            ("absent", true, "the newest height with a vote is 9"),
+            ("nil", false, "as a nil vote"),
+            ("absent", true, "height 4 had failed earlier"),
+            ("signed", false, "The vote is in the block"),
+            ("absent", true, "the latest height with a vote is 9"),
         ];
         for (height, (word, is_missed, says)) in (1..).zip(expected) {
             let it = record.judge(height, None);

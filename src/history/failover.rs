@@ -48,14 +48,15 @@ impl Failover {
         };
         let is_lost = previous.is_none() && members.iter().any(has_forgotten);
 
-        let other = previous.map_or("another cosigner".to_owned(), |by| format!("member {by}"));
+        let other = previous.map_or("another cosigner".to_owned(), |by| format!("cosigner {by}"));
         let cause = if woke_up || is_lost {
-            format!("it was waiting for {other}, which had stopped answering")
+            format!("It had been waiting for {other}, which had stopped responding")
         } else {
-            format!("it was restarted, or was waiting for {other}")
+            format!("It had either restarted or been waiting for {other}")
         };
         let text = format!(
-            "turned to member {member} at height {first}, {waited} after its previous vote: {cause}"
+            "switched to cosigner {member} at height {first}, {waited} after its previous vote. \
+             {cause}"
         );
         Some(Self { height: first, is_cosigners_fault: woke_up || is_lost, text })
     }
@@ -89,7 +90,7 @@ mod tests {
     fn a_pause_before_a_failover_is_put_down_to_a_frozen_or_lost_cosigner() {
         let denied = Event { at: 30_000, ..answered(9, 2, "denied") };
         let (word, text) = verdict(part(1, [signed(1..=8), vec![denied]].concat()));
-        assert!(word == "late" && text.contains("member 1, which had stopped"), "{word}: {text}");
+        assert!(word == "late" && text.contains("cosigner 1, which had stopped"), "{word}: {text}");
 
         let lost = Part::Unreachable { unreachable: "no route".to_owned() };
         let (word, text) = verdict(MemberPart { member: 1, part: lost });

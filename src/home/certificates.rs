@@ -18,7 +18,7 @@ use crate::protocol::{Certificates, Identity, IdentityError, MemberCertificates}
 use crate::types::{CertificatePin, Cluster, MemberId};
 
 /// What a key file is called in errors.
-const WHAT: &str = "certificate with its key";
+const WHAT: &str = "certificate key file";
 /// No such file is as long as this, in bytes.
 const LONGEST_KEY_FILE: usize = 4 << 10;
 
@@ -51,7 +51,7 @@ struct Row {
 pub enum CertificateKeyError {
     #[error(transparent)]
     File(#[from] SecretFileError),
-    #[error("{path}: {why}; move it away and run `cosigner certificate renew`")]
+    #[error("{path}: {why}. Move the file elsewhere and run `cosigner certificate renew`")]
     Content { path: String, why: IdentityError },
 }
 
@@ -93,9 +93,9 @@ pub fn read_certificates(
         read => read.map_err(|why| ConfigError::from_io(&path, why))?,
     };
     let refused = |why: &dyn std::fmt::Display| {
-        let remedy =
-            "move the file away, and run `cosigner certificate accept` for each renewed member";
-        ConfigError::in_file(&path, format_args!("{why}; {remedy}"))
+        let remedy = "Move the file elsewhere, then run `cosigner certificate accept` for each \
+            cosigner whose certificate was rotated";
+        ConfigError::in_file(&path, format_args!("{why}. {remedy}"))
     };
     let file: File = toml::from_str(&text).map_err(|why| refused(&why.message()))?;
     let pin = |text: &String| text.parse::<CertificatePin>().map_err(|why| refused(&why));
@@ -228,7 +228,7 @@ mod tests {
         certificates.accept(id(2), CertificatePin([22; 32])).unwrap();
         write_certificates(&home, &cluster(0), &certificates).unwrap();
         let refused = || read_certificates(&home, &cluster(100), id(1)).unwrap_err().to_string();
-        assert!(refused().contains("member 2 never had"), "{}", refused());
+        assert!(refused().contains("cosigner 2 never had"), "{}", refused());
         for text in [
             "[[member]]\nid = 2\n",
             "renewed = 1",

@@ -16,15 +16,18 @@ use crate::fs::{read_text, shell};
 use crate::types::Cluster;
 
 /// What to do without a state that can be trusted.
-pub(super) const LOST_STATE: &str = ". This node signs nothing until that is resolved. state/ is never brought back from a backup: \
-     an old one does not know what was signed since. In a cluster move what is left of state/ out of this home, run \
-     `cosigner state rejoin`, and start: the other cosigners report what was signed. For a node that signs alone make a \
-     new home with `cosigner init`, and set --state-height to a height that the chain has not reached; while another \
-     signer has the key, give --state-later instead";
+pub(super) const LOST_STATE: &str = ". This cosigner cannot sign until its state is recovered. \
+    Never restore state/ from a backup, because an old copy lacks what was signed since. In a \
+    cluster, move what is left of state/ out of the home directory, run `cosigner state rejoin`, \
+    and start the cosigner. It then recovers its state from the other cosigners. For a standalone \
+    signer, create a new home directory with `cosigner restore` or `cosigner init`, and set \
+    --state-height to a height that the chain has not reached. If another signer is using the key, \
+    pass --state-later instead";
 
 /// What to do without the rest of a home.
-const NOT_WHOLE: &str = ". A home has cosigner.toml and state/, and in a cluster also cluster.toml and keys/; copy the whole \
-     directory that `split-key` or `init` wrote";
+const NOT_WHOLE: &str = ". A home directory needs cosigner.toml and state/, plus cluster.toml and \
+    keys/ in a cluster. Copy the entire directory created by `cosigner split-key` or `cosigner \
+    init`";
 
 /// A node's home. Holding one says nothing about what is there.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,8 +47,9 @@ pub enum HomeError {
     #[error("{path}: not found{}", if path.ends_with("state") { LOST_STATE } else { NOT_WHOLE }, path = path.display())]
     Missing { path: PathBuf },
     #[error(
-        "{path}: another process uses this home (it holds this lock). Two processes with one key or share can \
-         double-sign; stop the other one first", path = path.display()
+        "{path}: another process is using this home directory and holds this lock. Two processes \
+         with the same key or share can double-sign. Stop the other process first",
+        path = path.display()
     )]
     InUse { path: PathBuf },
     /// Others on this machine may read or write what they must not, or what this process writes would be out of the
@@ -147,7 +151,8 @@ impl Home {
         read(&self.cosigner_toml()).map_err(|why| match why {
             ConfigError::Missing { .. } if self.member_key().exists() => {
                 ConfigError::Refused(format!(
-                    "{}: this member has no list of members yet: run `cosigner member list` with the lines of all members",
+                    "{}: this cosigner has no member list yet. Run `cosigner member list` with the \
+                     join requests of all cosigners",
                     self.root.display()
                 ))
             }
@@ -165,10 +170,11 @@ impl Home {
             && let Some(trace) = of_member.into_iter().find(|path| path.exists())
         {
             return Err(ConfigError::Refused(format!(
-                "{} has no [node], but {} shows that this home belongs to a member of a cluster. Alone, this node would \
-                 not ask the other cosigners, and could sign against what they have signed. Put [node] back as it was. If \
-                 the other cosigners are stopped permanently, make a new home with `cosigner init` and set --state-height \
-                 to a height that the chain has not reached",
+                "{} has no [node] section, but {} shows that this home directory belongs to a \
+                 cluster member. As a standalone signer it would not consult the other cosigners \
+                 and could double-sign. Restore the [node] section. If the other cosigners are \
+                 stopped permanently, create a new home directory with `cosigner init` and set \
+                 --state-height to a height that the chain has not reached",
                 file.display(),
                 trace.display()
             )));
@@ -252,8 +258,8 @@ impl Home {
             return Ok(());
         }
         Err(HomeError::Refused(format!(
-            "{} belongs to user {owner} and you are {}, so the node could not use the files that you write here; run: \
-             sudo -u {owner} cosigner …",
+            "{} belongs to user {owner}, but you are {}, so the cosigner could not use files that \
+             you write there; run: sudo -u {owner} cosigner …",
             path.display(),
             user_name(us),
             owner = user_name(owner)
@@ -318,7 +324,7 @@ fn refuse_loose(loose: &[Loose]) -> HomeError {
     let remedy: Vec<String> =
         [chmod(true, "0700"), chmod(false, "0600")].into_iter().flatten().collect();
     HomeError::Refused(format!(
-        "others on this machine may read or change {}; run: {}",
+        "other users on this machine can read or modify {}; run: {}",
         what.join(", "),
         remedy.join(" && ")
     ))
@@ -373,7 +379,7 @@ mod tests {
         let refused = home.check_user(us + 1).unwrap_err().to_string();
         let name = user_name(us);
         assert!(
-            refused.contains(&format!("state belongs to user {name} and you are")),
+            refused.contains(&format!("state belongs to user {name}, but you are")),
             "{refused}"
         );
         assert!(refused.contains(&format!("sudo -u {name} cosigner")), "{refused}");
@@ -457,7 +463,9 @@ mod tests {
         let text = refused.unwrap_err().to_string();
         assert!(text.contains("cosigner.toml has no [node]"), "{text}");
         assert!(
-            text.contains("cluster.toml shows that this home belongs to a member of a cluster"),
+            text.contains(
+                "cluster.toml shows that this home directory belongs to a cluster member"
+            ),
             "{text}"
         );
     }

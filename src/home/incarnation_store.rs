@@ -177,9 +177,9 @@ pub enum IncarnationError {
     /// An incarnation that its member did not sign, or under a certificate that is not known as that member's.
     #[error("{0}{damaged}", damaged = if matches!(.0, SignedIncarnationError::OtherCertificate { .. }) { "" } else { ": the record is damaged" })]
     SignedIncarnation(#[from] SignedIncarnationError),
-    #[error("there is no record of {what}: the state is not whole")]
+    #[error("the state is incomplete: it has no record of {what}")]
     Missing { what: &'static str },
-    #[error("the record of {what} has {found} bytes, not {expected}: it is damaged")]
+    #[error("the record of {what} is damaged: it has {found} bytes instead of {expected}")]
     Damaged {
         what: &'static str,
         found: usize,
@@ -191,9 +191,9 @@ pub enum IncarnationError {
     Foreign(String),
 }
 
-const A_RECORD: &str = "another member's incarnation";
-const THE_INCARNATION: &str = "this node's incarnation";
-const THE_OWNER: &str = "the member that it belongs to";
+const A_RECORD: &str = "another cosigner's incarnation";
+const THE_INCARNATION: &str = "this cosigner's incarnation";
+const THE_OWNER: &str = "the state's owner";
 
 impl IncarnationError {
     /// Whether the state is lost; else another file of this home does not fit it.
@@ -227,14 +227,16 @@ pub fn check_owner(
     let found = CertificatePin(pin.try_into().map_err(|_| damaged())?);
     if member != me {
         return Err(IncarnationError::Foreign(format!(
-            "this is the state of member {member}, and this home is member {me}: what one member has signed says nothing \
-             about another; put each member's own state/ into its home"
+            "this state belongs to cosigner {member}, but this is cosigner {me}. One cosigner's \
+             state does not show what another has signed. Put each cosigner's own state/ in its \
+             home directory"
         )));
     }
     if found != certificate {
         return Err(IncarnationError::Foreign(format!(
-            "this state is from another split: member {me} had the certificate {found} there, here it has {certificate}; \
-             put the state/ back that `split-key` wrote together with these keys/"
+            "this state is from a different key split. It records certificate {found} for cosigner \
+             {me}, but cluster.toml has {certificate}. Put back the state/ that `cosigner \
+             split-key` created together with this keys/ directory"
         )));
     }
     Ok(())
@@ -301,12 +303,12 @@ pub fn read_incarnations(
         let Some(known) = certificates.of(member) else { continue };
         recorded.insert(member, decode_signed_incarnation(member, &bytes)?.check(known)?);
     }
-    let tag_copy = fixed(state, TAG_COPY, "the tag of this disk")?;
-    let tag = fixed(state, TAG, "the tag of this disk")?;
+    let tag_copy = fixed(state, TAG_COPY, "this disk's tag")?;
+    let tag = fixed(state, TAG, "this disk's tag")?;
     let tag = tag.filter(|tag| Some(*tag) == tag_copy).map(Tag);
-    let seq = fixed(state, SEQ, "how often incarnations were recorded")?;
+    let seq = fixed(state, SEQ, "the incarnation write counter")?;
     let seq = seq.map_or(0, u64::from_be_bytes);
-    let boot = |name| fixed(state, name, "what the operator answers for");
+    let boot = |name| fixed(state, name, "the boot in which this disk was trusted");
     let (trusted, proven_in) = (boot(TRUSTED)?.map(BootId), boot(PROVEN_IN)?.map(BootId));
     let is_there = |name| state.get(NAMESPACE, name).map(|found| found.is_some());
     let (untold, lost, refuted) = (is_there(UNTOLD)?, is_there(LOST)?, is_there(WENT_BACK)?);
@@ -500,8 +502,8 @@ mod tests {
         store.commit_blocking(put_owner(Batch::new(), one, ours)).unwrap();
         check_owner(&store, one, ours).unwrap();
         for (me, pin, says) in [
-            (two, theirs, "this is the state of member 1, and this home is member 2"),
-            (one, theirs, &format!("member 1 had the certificate {ours} there")),
+            (two, theirs, "this state belongs to cosigner 1, but this is cosigner 2"),
+            (one, theirs, &format!("records certificate {ours} for cosigner 1")),
         ] {
             let refused = check_owner(&store, me, pin).unwrap_err();
             assert!(matches!(refused, IncarnationError::Foreign(_)), "{refused}");

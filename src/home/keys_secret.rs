@@ -10,7 +10,7 @@ use crate::backend::{SecretFileError, read_secret_file};
 use crate::config::{ConfigError, KeysSecret, NodeSettings};
 use crate::keystore::{Keystore, StoredKeys};
 
-const WHAT: &str = "secret of keys/";
+const WHAT: &str = "secret for keys/";
 /// Longer files hold something else, in bytes.
 const LONGEST_SECRET: usize = 4096;
 
@@ -27,18 +27,19 @@ pub fn open_keys(home: &Home, node: &NodeSettings) -> Result<Keystore, LoadError
     let keystore = match (&node.keys_secret, stored.is_encrypted()) {
         (None, false) => stored.read(None)?,
         (Some(source), true) => {
-            let secret = read_keys_secret(source, &format!("Passphrase of {shown}: "))?;
+            let secret = read_keys_secret(source, &format!("Passphrase for {shown}: "))?;
             stored.read(Some(&secret))?
         }
         (None, true) => {
             return refused(format!(
-                "{shown} is encrypted: set `keys_secret` under [node] to where its secret is, as in keys_secret = \
-                 \"credential:cosigner.keys\""
+                "{shown} is encrypted. Set `keys_secret` under [node] to the location of its \
+                 secret, for example keys_secret = \"credential:cosigner.keys\""
             ));
         }
         (Some(_), false) => {
             return refused(format!(
-                "[node] has `keys_secret`, but {shown} is not encrypted: run `cosigner keys encrypt`, or remove the setting"
+                "[node] has `keys_secret`, but {shown} is not encrypted. Run `cosigner keys \
+                 encrypt`, or remove the setting"
             ));
         }
     };
@@ -61,10 +62,12 @@ pub fn read_keys_secret(
         KeysSecret::Credential(name) => {
             let missing = || {
                 refused(format!(
-                    "keys_secret = \"{source}\": this process has no such credential. systemd gives it to a service whose \
-                     unit has LoadCredentialEncrypted={name}, if /etc/credstore.encrypted/{name} is there. To run a \
-                     command by hand: systemd-run --pipe --wait --uid=cosigner \
-                     --property=LoadCredentialEncrypted={name}:/etc/credstore.encrypted/{name} cosigner …"
+                    "keys_secret = \"{source}\": this process has no such credential. systemd \
+                     provides it if the unit has LoadCredentialEncrypted={name} and \
+                     /etc/credstore.encrypted/{name} exists. To run a command manually, use: \
+                     systemd-run --pipe --wait --uid=cosigner \
+                     --property=LoadCredentialEncrypted={name}:/etc/credstore.encrypted/{name} \
+                     cosigner …"
                 ))
             };
             let directory = env::var_os(CREDENTIALS).ok_or_else(missing)?;
@@ -76,8 +79,9 @@ pub fn read_keys_secret(
         KeysSecret::Prompt => {
             let typed = rpassword::prompt_password(question).map_err(|_| {
                 refused(
-                    "keys_secret = \"prompt\": there is no terminal to ask for the passphrase on. Start the cosigner on \
-                     one, or set keys_secret to \"credential:NAME\" or \"file:PATH\""
+                    "keys_secret = \"prompt\": there is no terminal to read the passphrase from. \
+                     Run the cosigner in a terminal, or set keys_secret to \"credential:NAME\" or \
+                     \"file:PATH\""
                         .to_owned(),
                 )
             })?;

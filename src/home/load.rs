@@ -337,7 +337,7 @@ fn join(
         .set_own(me, shown, [identity.pin()])
         .map_err(|why| LoadError::Refused(format!("{}: {why}", home.keys().display())))?;
     let Some(listed) = cluster.members().get(&me) else {
-        return Err(LoadError::Refused(format!("cluster.toml has no member {me}")));
+        return Err(LoadError::Refused(format!("cluster.toml does not list cosigner {me}")));
     };
     let (state, incarnations) = open_state(home, listed, &certificates)?;
     let (cluster, listen) = (moved(cluster, node, home)?, node.listen);
@@ -367,7 +367,7 @@ pub(super) fn certificates(
     if let Some(own) = renewed.as_ref().map(Identity::pin) {
         certificates.set_own(me, own, []).map_err(|why| {
             LoadError::Refused(format!(
-                "{}: {why}; each home has its own: put it back",
+                "{}: {why}. Restore this cosigner's own copy of the file",
                 path.display()
             ))
         })?;
@@ -382,7 +382,9 @@ fn whole_key_of_cluster(
 ) -> Result<(PublicKey, LoadedKey), LoadError> {
     let (id, cluster) = (&settings.id, &membership.cluster);
     let unusable = || {
-        LoadError::Refused(format!("chain {id}: cluster.toml has no key that this node can use"))
+        LoadError::Refused(format!(
+            "chain {id}: cluster.toml has no key that this cosigner can use"
+        ))
     };
     let listed = cluster.keys().get(id).filter(|listed| listed.threshold.is_none());
     let (Some(listed), Some(setup), KeySource::Whole(source)) =
@@ -461,7 +463,8 @@ fn identity(keystore: &Keystore, path: &Path, me: MemberId) -> Result<Identity, 
     let path = path.display();
     if keystore.me() != me {
         return Err(LoadError::Refused(format!(
-            "{path} belongs to another home, that of member {}, and this is member {me}: put this home's own there",
+            "{path} belongs to cosigner {}, but this is cosigner {me}. Restore this cosigner's own \
+             keys/",
             keystore.me()
         )));
     }

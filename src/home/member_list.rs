@@ -59,7 +59,10 @@ impl MemberChange {
             }
             Self::Remove(leaving) => {
                 if leaving.contains(&me) {
-                    return Err(format!("this is member {me} itself: run this on those that stay"));
+                    return Err(format!(
+                        "cosigner {me} cannot remove itself. Run this command on \
+                        the remaining cosigners"
+                    ));
                 }
                 let holds = |id: &&MemberId| {
                     list.keys().values().any(|key| key.verifying_shares.contains_key(id))
@@ -67,8 +70,8 @@ impl MemberChange {
                 let holders: Vec<MemberId> = leaving.iter().filter(holds).copied().collect();
                 if !holders.is_empty() {
                     return Err(format!(
-                        "{} still has a share: take it away with `cosigner reshare --remove` first. If that leaves a chain as it is, \
-                         see `cosigner member drop-key --help`",
+                        "a share is still held by {}. Run `cosigner reshare --remove ID` first. If \
+                         the reshare skips a chain, see `cosigner member drop-key --help`",
                         name_members(&holders)
                     ));
                 }
@@ -84,7 +87,7 @@ impl MemberChange {
     pub fn write(&self, home: &Home, keystore: &Keystore) -> Result<Cluster, String> {
         let cluster = home.cluster().map_err(text)?;
         let settings = home.settings(&Overrides::default()).map_err(text)?;
-        let node = settings.node.as_ref().ok_or("this node signs alone")?;
+        let node = settings.node.as_ref().ok_or("a standalone signer has no member list")?;
         let next = self.next_list(home, &cluster, node)?;
         write_member_list(home, keystore, &cluster, &next).map_err(text)?;
         Ok(next.used)
@@ -101,7 +104,8 @@ impl MemberChange {
             Self::Move(member, _) if node.addresses.contains_key(member) => {
                 let file = home.cosigner_toml();
                 return Err(format!(
-                    "[node] addresses in {} names member {member}: change it there, and reload",
+                    "[node] addresses in {} has an entry for cosigner {member}. Change the address \
+                     there, then run `cosigner reload`",
                     file.display()
                 ));
             }
@@ -111,7 +115,8 @@ impl MemberChange {
         let next = next.unwrap_or_else(|| list.clone());
         if let Some(id) = node.addresses.keys().find(|id| !next.members().contains_key(id)) {
             return Err(format!(
-                "[node] addresses in {} names member {id}, which leaves: delete that address first",
+                "[node] addresses in {} has an entry for cosigner {id}, which is being removed. \
+                 Delete that entry first",
                 home.cosigner_toml().display()
             ));
         }
@@ -147,11 +152,15 @@ pub fn without_ended_whole_keys(home: &Home, list: &Cluster) -> Cluster {
 
 /// The next edition of the list, without the key of a chain that has ended.
 pub fn list_without_key(home: &Home, list: Cluster, chain: &ChainId) -> Result<Cluster, String> {
-    let key =
-        list.keys().get(chain).ok_or_else(|| format!("the list has no key of chain {chain}"))?;
+    let key = list
+        .keys()
+        .get(chain)
+        .ok_or_else(|| format!("the member list has no key for chain {chain}"))?;
     if !has_ended(home, key) {
         return Err(format!(
-            "chain {chain} has not ended here: take it out of cosigner.toml, and start this cosigner once without it"
+            "chain {chain} has not been removed from this cosigner. Run `cosigner chain remove \
+             --chain-id {chain}` first, with all cosigners online. Alternatively, remove the chain \
+             from cosigner.toml and start this cosigner once without it"
         ));
     }
     let serial = list.serial().saturating_add(1);
@@ -164,7 +173,7 @@ fn free_id(members: &[Member]) -> Result<MemberId, String> {
     let mut ids =
         (highest + 1..=highest + 15).chain(1..=15).filter_map(|id| MemberId::new(id).ok());
     let is_free = |id: &MemberId| members.iter().all(|member| member.id != *id);
-    ids.find(is_free).ok_or_else(|| "a cluster has at most 15 members".to_owned())
+    ids.find(is_free).ok_or_else(|| "a cluster can have at most 15 cosigners".to_owned())
 }
 
 fn text(why: impl std::fmt::Display) -> String {
@@ -200,7 +209,7 @@ pub fn change_member_list(
 ) -> Result<(), LoadError> {
     let (list, settings) = (home.cluster()?, home.settings(&Overrides::default())?);
     let Some(node) = &settings.node else {
-        return Err(LoadError::Refused("this node signs alone".to_owned()));
+        return Err(LoadError::Refused("a standalone signer has no member list".to_owned()));
     };
     let next = change.next_list(home, &list, node).map_err(LoadError::Refused)?;
     write_member_list(home, &open_keys(home, node)?, &list, &next)?;
@@ -269,7 +278,9 @@ mod tests {
             Ok(None),
             "once more"
         );
-        for (leaving, says) in [(1, "this is member 1 itself"), (2, "member 2 still has a share")] {
+        for (leaving, says) in
+            [(1, "cosigner 1 cannot remove itself"), (2, "still held by cosigner 2")]
+        {
             let refused = MemberChange::Remove(vec![MemberId::new(leaving).unwrap()])
                 .apply(&grown, &Certificates::first(&grown), me)
                 .unwrap_err();
@@ -280,7 +291,7 @@ mod tests {
         known.accept(renewed, next).unwrap();
         known.used(renewed, next);
         known.restore_left(id(5), CertificatePin([5; 32]));
-        for (certificate, says) in [(22, "of member 2"), (5, "of member 5, which has left")] {
+        for (certificate, says) in [(22, "of cosigner 2"), (5, "to cosigner 5, which has left")] {
             let refused = MemberChange::Add(vec![new(certificate)]).apply(&list, &known, me);
             assert!(refused.as_ref().unwrap_err().contains(says), "{refused:?}");
         }

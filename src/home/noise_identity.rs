@@ -33,9 +33,9 @@ pub enum NoiseIdentityError {
 pub fn read_noise_identity(path: &Path, home: &Path) -> Result<Identity, NoiseIdentityError> {
     let text = read_secret_file(path, WHAT, LONGEST_FILE).map_err(|error| match error {
         SecretFileError::Missing { path, .. } => NoiseIdentityError::Missing(format!(
-            "{}: not found, and noise:// validators know their signer by this file. If another member of the cluster has \
-             one, copy it from there (a validator pins one signer id); else make it with: \
-             cosigner peer-id --new --home {}",
+            "{}: not found. Nodes with a noise:// address identify their signer by this file. A \
+             node accepts only one peer ID, so copy the file from another cosigner if one has it. \
+             Otherwise, create it with: cosigner peer-id --new --home {}",
             path.display(),
             shell(&home.display().to_string())
         )),
@@ -56,8 +56,8 @@ pub fn create_noise_identity(path: &Path) -> Result<Identity, NoiseIdentityError
     written.and_then(|()| sync_directory_of(path)).map_err(|source| {
         if source.kind() == io::ErrorKind::AlreadyExists {
             return NoiseIdentityError::Exists(format!(
-                "{} exists already and is never replaced: validators pin the id in it and would refuse a new one. To \
-                 replace it all the same, move it away first",
+                "{} already exists and was not replaced, because nodes that pin its peer ID would \
+                 refuse a new one. To replace it anyway, move it elsewhere first",
                 path.display()
             ));
         }

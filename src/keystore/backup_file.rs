@@ -49,10 +49,10 @@ pub struct BackupEntry {
 
 #[derive(Debug, thiserror::Error)]
 pub enum BackupFileError {
-    #[error("this is not a file of `cosigner backup`")]
+    #[error("this file was not created by `cosigner backup`")]
     NotABackup,
     #[error(
-        "this backup has a format that this release does not know; use the release that wrote it"
+        "this release does not support the format of this backup; use the release that wrote it"
     )]
     UnknownVersion,
     #[error("the backup is truncated or damaged; copy it again, in binary mode")]

@@ -60,8 +60,9 @@ impl RecordCipher {
         match kind {
             SecretKind::Random if secret.len() < SHORTEST_RANDOM_SECRET => {
                 return Err(KeystoreError::Secret(format!(
-                    "the secret for keys/ has {} bytes; a random one has at least {SHORTEST_RANDOM_SECRET}: make it \
-                     with `head -c 32 /dev/urandom`. If it is a passphrase, add --passphrase",
+                    "the secret for keys/ has {} bytes, but a random secret needs at least \
+                     {SHORTEST_RANDOM_SECRET}. Generate one with `head -c 32 /dev/urandom`. If the \
+                     secret is a passphrase, add --passphrase",
                     secret.len()
                 )));
             }
@@ -81,7 +82,7 @@ impl RecordCipher {
     pub(super) fn open(head: &[u8], secret: &[u8]) -> Result<Option<Self>, KeystoreError> {
         if head.first() != Some(&HEAD_FORMAT) {
             return Err(KeystoreError::Unfit(
-                "keys/ is encrypted in a way that is not known here; use the release that wrote it"
+                "keys/ is encrypted in an unsupported format; use the release that wrote it"
                     .to_owned(),
             ));
         }
@@ -146,7 +147,7 @@ impl std::fmt::Debug for RecordCipher {
 fn line(secret: &[u8]) -> Result<&str, KeystoreError> {
     let text = text_of(secret).map(|text| text.trim_end_matches(['\n', '\r']));
     text.ok().filter(|line| !line.contains(['\n', '\r', '\0'])).ok_or_else(|| {
-        KeystoreError::Secret("the passphrase for keys/ is not one line of UTF-8".to_owned())
+        KeystoreError::Secret("the passphrase for keys/ must be one line of UTF-8".to_owned())
     })
 }
 

@@ -42,7 +42,7 @@ impl Keystore {
         let key_in = |list: &Cluster| list.keys().get(chain).map(|key| key.public_key.clone());
         if key_in(cluster).is_some_and(|listed| Some(listed) != key_in(next)) {
             return Err(KeystoreError::Unfit(format!(
-                "chain {chain} has another key: a renewal never changes the key"
+                "chain {chain} has a different key, and a reshare cannot change the key"
             )));
         }
         let mut batch = self.put(Batch::new(), next, chain, share)?;
@@ -112,7 +112,7 @@ impl Keystore {
                 numbers.iter().map(|it| MemberId::new(u16::from_be_bytes(*it).into()).ok());
             members.collect::<Option<_>>().filter(|_| rest.is_empty())
         };
-        let damaged = || super::lost(&self.path, "who had shares before", "damaged");
+        let damaged = || super::lost(&self.path, "the list of previous share holders", "damaged");
         stored.map(|bytes| members(bytes).ok_or_else(damaged)).transpose()
     }
 
@@ -138,8 +138,8 @@ impl Keystore {
         for chain in cluster.keys().keys() {
             if self.unsettled(chain)?.is_some() || !self.all_generations(chain)?.is_empty() {
                 return Err(KeystoreError::Unfit(format!(
-                    "new shares for chain {chain} are not finished: start this node, run `cosigner reshare` again as before, and \
-                     then this"
+                    "the reshare of chain {chain} has not finished. Start this cosigner, repeat \
+                     the same `cosigner reshare` command, and then try again"
                 )));
             }
         }

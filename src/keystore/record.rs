@@ -62,21 +62,21 @@ impl SealedMembers {
     pub(super) fn compare(&self, cluster: &Cluster) -> Result<(), String> {
         let (found, sealed) = (cluster.members().len(), self.pins.len());
         if found != sealed {
-            return Err(format!("it has {found} members, sealed are {sealed}"));
+            return Err(format!("it lists {found} cosigners, expected {sealed}"));
         }
         for (listed, (known, sealed)) in cluster.members().values().zip(&self.pins) {
             let (member, found) = (listed.id, listed.certificate);
             if member != *known {
-                return Err(format!("it has member {member}, sealed is member {known}"));
+                return Err(format!("it lists cosigner {member}, expected cosigner {known}"));
             }
             if found != *sealed {
                 return Err(format!(
-                    "the certificate of member {member} is {found}, sealed is {sealed}"
+                    "the certificate of cosigner {member} is {found}, expected {sealed}"
                 ));
             }
         }
         if self.hash != cluster.members_hash() {
-            return Err("the hash of its members is not the sealed one".to_owned());
+            return Err("the hash of the members differs".to_owned());
         }
         Ok(())
     }
@@ -127,7 +127,7 @@ impl HeldShare {
     /// Names the first difference between the list's key and the seal.
     pub(super) fn compare(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
         let differs = |what: &str, found: &dyn Display, sealed: &dyn Display| {
-            Err(format!("chain {}: the {what} is {found}, sealed is {sealed}", key.chain))
+            Err(format!("chain {}: the {what} is {found}, expected {sealed}", key.chain))
         };
         if key.threshold != Some(self.threshold) {
             let found = key.threshold.map_or_else(|| "none".to_owned(), |t| t.to_string());
@@ -138,13 +138,10 @@ impl HeldShare {
             return differs("public key", &found, &sealed);
         }
         if key.generation != self.generation {
-            return differs("generation of the shares", &key.generation, &self.generation);
+            return differs("share generation", &key.generation, &self.generation);
         }
         if cluster.key_hash(&key.chain) != Some(self.key_hash) {
-            return Err(format!(
-                "chain {}: the verifying shares are not the sealed ones",
-                key.chain
-            ));
+            return Err(format!("chain {}: the verifying shares differ", key.chain));
         }
         Ok(())
     }

@@ -42,14 +42,14 @@ impl Keystore {
         read: impl FnOnce(&StoredKeys) -> Result<Self, KeystoreError>,
     ) -> Result<(), KeystoreError> {
         // The new database must be on the same disk: that may be the one that is encrypted.
-        let path = self.path.canonicalize().map_err(failed("look at", &self.path))?;
+        let path = self.path.canonicalize().map_err(failed("access", &self.path))?;
         let device = |path: &Path| {
-            Ok::<u64, KeystoreError>(fs::metadata(path).map_err(failed("look at", path))?.dev())
+            Ok::<u64, KeystoreError>(fs::metadata(path).map_err(failed("access", path))?.dev())
         };
         if path.parent().map(device).transpose()? != Some(device(&path)?) {
             return Err(KeystoreError::Unfit(format!(
-                "{} is a file system of its own, so it cannot be written anew beside itself, and nothing was changed: mount \
-                 that file system at the home, or above it",
+                "{} is a mount point, so it cannot be replaced atomically. Nothing was changed. \
+                 Mount that file system at the home directory or above it",
                 path.display()
             )));
         }
@@ -82,7 +82,8 @@ impl Keystore {
         let written = read(&StoredKeys::open(&beside)?)?;
         if written.records.everything()? != all {
             return Err(KeystoreError::Unfit(format!(
-                "{}: what was written there is not what {} holds, which was not changed; check this disk",
+                "{} failed verification after it was written. {} was not changed. Check the disk \
+                 for errors",
                 beside.display(),
                 self.path.display()
             )));
@@ -96,8 +97,8 @@ pub(super) fn exchange(path: &Path) -> Result<(), KeystoreError> {
     let exchanged = renameat_with(CWD, beside(path), CWD, path, RenameFlags::EXCHANGE);
     exchanged.map_err(|why| match why {
         Errno::INVAL | Errno::NOSYS => KeystoreError::Unfit(format!(
-            "the file system of {} cannot exchange two directories in one step, so nothing was changed; move the home \
-             to ext4, XFS or Btrfs",
+            "the file system of {} cannot swap two directories atomically. Nothing was changed. \
+             Move the home directory to ext4, XFS or Btrfs",
             path.display()
         )),
         _ => failed("replace", path)(why.into()),
@@ -108,7 +109,7 @@ pub(super) fn exchange(path: &Path) -> Result<(), KeystoreError> {
 /// the content of removed files on the disk.
 pub fn remove_former(path: &Path) -> Result<(), KeystoreError> {
     let former = beside(path);
-    if !former.try_exists().map_err(failed("look at", &former))? {
+    if !former.try_exists().map_err(failed("access", &former))? {
         return Ok(());
     }
     // First: a power cut must not give this one its old name back.

@@ -67,28 +67,29 @@ pub struct ShareContent {
 /// Why a share file was not written, or not opened.
 #[derive(Debug, thiserror::Error)]
 pub enum ShareFileError {
-    #[error("this is no share file of `cosigner`")]
+    #[error("this is not a cosigner share file")]
     NotOne,
-    #[error("this share file is of a format that is not known here; use the release that wrote it")]
+    #[error("this share file has an unsupported format; use the release that wrote it")]
     Version,
     /// With other line ends, or a byte-order mark.
     #[error(
-        "this share file was copied as text, which damages it: copy it again from where it was written, in binary mode"
+        "this share file was damaged by being copied as text; copy the original again in binary \
+         mode"
     )]
     AsText,
-    #[error("this share file is damaged: copy it again from where it was written")]
+    #[error("this share file is damaged; copy the original again")]
     Damaged,
-    #[error("the passphrase is not the one that this file was written with")]
+    #[error("wrong passphrase for this file")]
     Passphrase,
     /// Whoever has the file can try passphrases without end.
-    #[error("a passphrase has at least {SHORTEST_PASSPHRASE} characters; this one has {0}")]
+    #[error("the passphrase must have at least {SHORTEST_PASSPHRASE} characters, but has {0}")]
     Short(usize),
     #[error("the member list is too long for a share file")]
     TooLong,
-    #[error("no randomness from the system: {0}")]
+    #[error("cannot get random bytes from the system: {0}")]
     Randomness(getrandom::Error),
     /// Not enough memory, most likely.
-    #[error("no key could be made from the passphrase: {0}")]
+    #[error("cannot derive a key from the passphrase: {0}")]
     Derive(argon2::Error),
 }
 

@@ -55,7 +55,7 @@ fn keystore() -> Kept {
 #[track_caller]
 fn assert_names(kept: &Kept, cluster: &Cluster, difference: &str) {
     let said = kept.store.keys(cluster, [&chain()]).unwrap_err().to_string();
-    assert!(said.contains(&format!(" were dealt with: {difference}. Take ")), "{said}");
+    assert!(said.contains(&format!("keys: {difference}. Compare ")), "{said}");
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn the_share_of_a_key_that_was_replaced_serves_again_with_the_list_that_names_it
     let renewed = Cluster::new(3, members(), vec![renewed]).unwrap();
     kept.store.add(&renewed, &chain(), &share(2)).unwrap();
     assert_eq!(kept.store.keys(&renewed, [&chain()]).unwrap()[&chain()].generation, 2);
-    let difference = "chain cosmoshub-4: the generation of the shares is 1, sealed is 2";
+    let difference = "chain cosmoshub-4: the share generation is 1, expected 2";
     assert_names(&kept, &next, difference);
     kept.store.keys(&cluster(), [&chain()]).unwrap();
 }
@@ -155,7 +155,7 @@ fn shares_of_another_key_are_never_held() {
     };
     let next = Cluster::new(2, members(), vec![other(chain())]).unwrap();
     let refused = kept.store.hold(&cluster(), &next, &chain(), &share(2)).unwrap_err().to_string();
-    assert!(refused.contains("a renewal never changes the key"), "{refused}");
+    assert!(refused.contains("a reshare cannot change the key"), "{refused}");
     assert!(kept.store.generations(&cluster(), &chain()).unwrap().is_empty());
     // A chain without a key takes any.
     let osmosis = ChainId::new("osmosis-1").unwrap();
@@ -171,7 +171,7 @@ fn says_where_new_shares_are_not_finished() {
     kept.store.check_finished(&list).unwrap();
     let refused = |kept: &Kept| {
         let why = kept.store.check_finished(&cluster()).unwrap_err().to_string();
-        assert!(why.contains("chain cosmoshub-4 are not finished"), "{why}");
+        assert!(why.contains("chain cosmoshub-4 has not finished"), "{why}");
     };
     let next = list.with_key(ClusterKey { generation: 2, ..key() }).unwrap();
     kept.store.hold(&list, &next, &chain(), &share(2)).unwrap();
@@ -195,7 +195,7 @@ fn names_what_was_edited_in_the_member_list() {
     pinned[2].certificate = CertificatePin([7; 32]);
     let list = Cluster::new(1, pinned, vec![key()]).unwrap();
     let [found, sealed] = [7, 3].map(|byte| CertificatePin([byte; 32]));
-    let difference = format!("the certificate of member 3 is {found}, sealed is {sealed}");
+    let difference = format!("the certificate of cosigner 3 is {found}, expected {sealed}");
     assert_names(&kept, &list, &difference);
 
     let with = |edit: fn(&mut ClusterKey)| {
@@ -207,22 +207,22 @@ fn names_what_was_edited_in_the_member_list() {
     let of_key = |list: &Cluster, difference: &str| {
         assert_names(&kept, list, &format!("chain cosmoshub-4: the {difference}"));
     };
-    of_key(&lower, "threshold is 3-of-4, sealed is 4-of-4");
+    of_key(&lower, "threshold is 3-of-4, expected 4-of-4");
     let other = with(|key| key.public_key = PublicKey::ed25519([8; 32]));
     let [found, sealed] = [8, 9].map(|byte| PublicKey::ed25519([byte; 32]).base64());
-    of_key(&other, &format!("public key is {found}, sealed is {sealed}"));
+    of_key(&other, &format!("public key is {found}, expected {sealed}"));
     let later = with(|key| key.generation = 2);
     let refused = kept.store.keys(&later, [&chain()]).unwrap_err().to_string();
-    assert!(refused.contains("(generation 1, and cluster.toml has 2)"), "{refused}");
+    assert!(refused.contains("(share generation 1, but cluster.toml has 2)"), "{refused}");
     let shares = with(|key| {
         key.verifying_shares.insert(id(1), vec![1; 32]);
     });
-    of_key(&shares, "verifying shares are not the sealed ones");
+    of_key(&shares, "verifying shares differ");
     let mut fewer = key();
     fewer.verifying_shares.remove(&id(4));
     fewer.threshold = Some(Threshold::new(3, 3).unwrap());
     let list = Cluster::new(1, members().into_iter().take(3).collect(), vec![fewer]).unwrap();
-    assert_names(&kept, &list, "it has 3 members, sealed are 4");
+    assert_names(&kept, &list, "it lists 3 cosigners, expected 4");
 }
 
 #[test]
@@ -231,7 +231,7 @@ fn refuses_to_keep_the_share_of_another_member() {
     let path = directory.path().join("keys");
     let refused = Keystore::create(&path, id(2), b"x", &cluster(), &[(&chain(), &share(3))]);
     let refused = refused.unwrap_err().to_string();
-    assert!(refused.contains("is not that of member 2 but that of member 3"), "{refused}");
+    assert!(refused.contains("does not belong to cosigner 2 but to cosigner 3"), "{refused}");
     assert!(!path.exists());
 }
 

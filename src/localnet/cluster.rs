@@ -51,7 +51,7 @@ pub(super) struct Signed {
 impl Cluster {
     /// Splits a key, a fresh one if none is given, starts the cosigners and waits for a leader.
     pub(super) async fn start(validator: &str, key: Option<PathBuf>) -> io::Result<Self> {
-        let program = std::env::current_exe().map_err(failed("this program cannot be found"))?;
+        let program = std::env::current_exe().map_err(failed("cannot find the cosigner binary"))?;
         let directory = temporary(&std::env::temp_dir())?;
         let runtime = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
         let memory =
@@ -60,7 +60,7 @@ impl Cluster {
             Some(key) => key,
             None => {
                 let path = directory.path().join("priv_validator_key.json");
-                write_throwaway_key(&path).map_err(failed("no key can be written"))?;
+                write_throwaway_key(&path).map_err(failed("cannot write the throwaway key"))?;
                 path
             }
         };
@@ -70,7 +70,7 @@ impl Cluster {
             cluster.start_member(id)?;
         }
         let look = || cluster.leader().map(Ok).or_else(|| cluster.ended().map(Err));
-        let elected = wait_for(ELECTION, "the cluster elected no leader", look).await;
+        let elected = wait_for(ELECTION, "the cluster did not elect a leader", look).await;
         elected.map_err(|what| cluster.ended_by(&what))?;
         Ok(cluster)
     }
@@ -90,7 +90,7 @@ impl Cluster {
         }
         // Ctrl-C is for this process alone.
         complete(split.process_group(0), "split-key")?;
-        fs::remove_file(key).map_err(failed("the key cannot be removed"))
+        fs::remove_file(key).map_err(failed("cannot remove the key file"))
     }
 
     /// This program, without what is meant for another cosigner on this machine.
@@ -116,7 +116,7 @@ impl Cluster {
         command.args(["--ops-listen", &member.ops.to_string(), "--log-format", "json"]);
         command.args(["--log-level", "info,cosigner::gave=debug"]);
         let started = start(&mut command, &member.log);
-        member.process = Some(started.map_err(failed(format!("cosigner {id} does not start")))?);
+        member.process = Some(started.map_err(failed(format!("cannot start cosigner {id}")))?);
         Ok(())
     }
 
@@ -127,7 +127,7 @@ impl Cluster {
             return Ok(());
         };
         let killed = process.kill().and_then(|()| process.wait());
-        killed.map(|_| ()).map_err(failed(format!("cosigner {id} cannot be killed")))
+        killed.map(|_| ()).map_err(failed(format!("cannot kill cosigner {id}")))
     }
 
     /// How a member has ended by itself, if one has.

@@ -38,7 +38,7 @@ impl Comet {
         let config = home.path().join("config");
         let set = edit_genesis(&config.join("genesis.json"));
         let set = set.and_then(|()| edit_config(&config.join("config.toml"), rpc, p2p, interval));
-        set.map_err(failed("the node's configuration cannot be changed"))?;
+        set.map_err(failed("cannot edit the node's configuration"))?;
         Ok(Self { program, home, rpc, signer_address: format!("tcp://{signer}"), process: None })
     }
 
@@ -61,7 +61,7 @@ impl Comet {
         command.arg("start").arg("--home").arg(self.home.path()).args(["--proxy_app", "kvstore"]);
         command.args(["--priv_validator_laddr", &self.signer_address]);
         let started = start(&mut command, &self.log());
-        self.process = Some(started.map_err(failed("the node does not start"))?);
+        self.process = Some(started.map_err(failed("cannot start the node"))?);
         Ok(())
     }
 
@@ -77,7 +77,7 @@ impl Comet {
     fn trouble(&mut self) -> Option<String> {
         let log = fs::read(self.log()).unwrap_or_default();
         let stopped = String::from_utf8_lossy(&log).contains("CONSENSUS FAILURE");
-        let stopped = || stopped.then(|| "the node's consensus stopped".to_owned());
+        let stopped = || stopped.then(|| "the node reported a consensus failure".to_owned());
         ended(self.process.as_mut(), "the node").or_else(stopped)
     }
 
@@ -87,7 +87,7 @@ impl Comet {
         let commit = answer.pointer("/result/signed_header/commit")?;
         let round = commit.get("round")?.as_i64()?;
         let flag = commit.pointer("/signatures/0/block_id_flag")?.as_i64()?;
-        let remark = if flag == COMMITTED { "" } else { "without our signature" };
+        let remark = if flag == COMMITTED { "" } else { "validator's signature missing" };
         Some(Row { height, round: i32::try_from(round).ok()?, remark: remark.to_owned() })
     }
 }

@@ -46,19 +46,19 @@ pub enum Fault {
     #[error("no signer has connected within {} s", ACCEPT.as_secs())]
     NoSigner,
     /// The first in the backlog is no signer, or is dead.
-    #[error("handshake: {0}")]
+    #[error("handshake failed: {0}")]
     Handshake(String),
-    #[error("no answer within {} s", READ_WRITE.as_secs())]
+    #[error("no reply within {} s", READ_WRITE.as_secs())]
     Timeout,
     /// The signer closed the connection; a node notices at its next write.
-    #[error("end of stream")]
+    #[error("the signer closed the connection")]
     EndOfStream,
     #[error(transparent)]
     Io(#[from] std::io::Error),
     /// The stream is out of step.
     #[error(transparent)]
     Framing(#[from] FramingError),
-    #[error("the reply does not decode: {0}")]
+    #[error("cannot decode the reply: {0}")]
     Undecodable(#[from] prost::DecodeError),
     #[error("unexpected reply {0}")]
     Unexpected(String),

@@ -20,11 +20,11 @@ pub(super) fn failed(what: impl Display) -> impl FnOnce(io::Error) -> io::Error 
 /// A directory that goes away with its value.
 pub(super) fn temporary(parent: &Path) -> io::Result<TempDir> {
     let made = tempfile::Builder::new().prefix("cosigner-localnet.").tempdir_in(parent);
-    made.map_err(failed("no temporary directory"))
+    made.map_err(failed("cannot create a temporary directory"))
 }
 
 pub(super) fn complete(command: &mut Command, what: &str) -> io::Result<()> {
-    let done = command.output().map_err(failed(format!("{what} does not start")))?;
+    let done = command.output().map_err(failed(format!("cannot run {what}")))?;
     if done.status.success() {
         return Ok(());
     }
@@ -60,7 +60,7 @@ pub(super) async fn wait_for<T>(
 
 pub(super) fn ended(process: Option<&mut Child>, whose: &str) -> Option<String> {
     let status = process?.try_wait().ok()??;
-    Some(format!("{whose} ended by itself: {status}"))
+    Some(format!("{whose} exited unexpectedly: {status}"))
 }
 
 /// The end of a log.

@@ -81,7 +81,7 @@ pub fn free_port() -> io::Result<u16> {
             return Ok(FIRST + offset);
         }
     }
-    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("no free port from {FIRST} on")))
+    Err(io::Error::new(io::ErrorKind::AddrInUse, format!("no free port at or above {FIRST}")))
 }
 
 /// The same, where only this machine reaches it.

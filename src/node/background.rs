@@ -18,8 +18,9 @@ use crate::types::{ChainId, Cluster, MemberId};
 const READMIT_AFTER: Duration = Duration::from_secs(1);
 
 /// What the leader says of a member with an earlier Raft generation than the one that votes.
-const FORMER_STATE: &str = "this member has a state/ from before its `cosigner state rejoin`: it signs, but never learns of a leader. Stop it, \
-    move state/ out of its home, and run `cosigner state rejoin` there again";
+const FORMER_STATE: &str = "that cosigner is using a state/ directory from before its `cosigner state rejoin`, so it \
+     signs but never learns of a leader. Stop it, move state/ out of its home directory, and run \
+     `cosigner state rejoin` on it again";
 
 /// Least time between two proposals. Each costs every member a write and a sync on the disk that also holds the
 /// watermarks, and more CPU time than a signature. A chain's votes are seconds apart.
@@ -40,7 +41,7 @@ pub(super) async fn readmit_voters(
         let mut failed = false;
         if leadership.borrow_and_update().is_leader() {
             if let Err(why) = raft.dismiss(&members).await {
-                debug!(%why, "a member that has left still votes");
+                debug!(%why, "a removed member is still a Raft voter");
                 failed = true;
             }
             for (member, raft_generation) in

@@ -147,7 +147,9 @@ impl BeginKeeper {
             chains.clone().filter(|chain| chain.record.as_ref().is_some_and(may_not_dial));
         let waiting: BTreeSet<ChainId> = waiting.map(|it| it.key.chain.clone()).collect();
         for chain in &waiting {
-            info!(%chain, "holds the key, and waits for `cosigner begin`: no validator of the chain is dialled");
+            info!(%chain,
+                "the key is staged: not connecting to the chain's nodes until `cosigner begin` \
+                 activates it");
         }
         let keeper = Arc::new(Self {
             me,
@@ -190,7 +192,7 @@ impl BeginKeeper {
                     let since = *begun_at.entry(chain.clone()).or_insert_with(Instant::now);
                     let have_all = self.ask_holders(chain, own).await.do_all_sign();
                     if have_all || since.elapsed() >= FOLLOWING {
-                        info!(%chain, "the chain has begun: dialling its validators");
+                        info!(%chain, "the key is active: connecting to the chain's nodes");
                         self.not_dialled.send_modify(|all| drop(all.take(chain)));
                     }
                 }
@@ -220,7 +222,8 @@ impl BeginKeeper {
                 "`cosigner begin` is approved for chain {chain}, and the key is not active yet"
             ),
             remedy:
-                "run `cosigner approve` on other cosigners; if enough have approved, read the log"
+                "run `cosigner approve` on the other cosigners. If enough have already approved, \
+                 check the log"
                     .to_owned(),
         };
         self.half_approved.borrow().iter().map(action).collect()
@@ -263,20 +266,22 @@ impl BeginKeeper {
             Search::Clear => return true,
             Search::NoNode(why) => {
                 if is_agreed {
-                    warn!(%chain, why, "the key is activated without a search of the chain: no node in `rpc` is running");
+                    warn!(%chain, why,
+                        "activating the key without checking the chain for later votes: no node in \
+                         `rpc` is running");
                 }
                 return true;
             }
             Search::Found(later) if self.approved.lock().await.withdraw_below(chain, later) => {
                 error!(
                     %chain, %last, %later,
-                    "the approval is withdrawn: the old signer has voted after the approved state. Stop it \
-                     permanently, and run `cosigner begin` again"
+                    "approval withdrawn: the old signer voted after the approved state. Stop it \
+                     permanently, then run `cosigner begin` again"
                 )
             }
             Search::Failed(why) if !was_failing => warn!(
                 %chain, why,
-                "the key is not activated while the chain cannot be searched for a later vote; see \
+                "cannot check the chain for later votes, so the key is not activated yet. See \
                  `cosigner begin --help`"
             ),
             Search::Found(_) | Search::Failed(_) => {}
@@ -347,8 +352,9 @@ impl BeginKeeper {
         let is_given_up =
             caller.has_ended() || caller.number < self.withdrawn_by.load(Ordering::Relaxed);
         if is_given_up && !approved.chains().contains(&chain) {
-            let why = "its command had ended, or it was withdrawn, before this node came to it";
-            warn!(%chain, last = %given, "a state is not approved: {why}");
+            let why = "the command exited or the approval was withdrawn before this cosigner processed \
+                 it";
+            warn!(%chain, last = %given, "the old signer's state was not approved: {why}");
             return Err(format!("{given} is not approved: {why}"));
         }
         let has_begun = replies.has_begun(needed(&own));
@@ -357,14 +363,14 @@ impl BeginKeeper {
             self.history.blocks(&chain).vote_after(Some(given)).filter(|_| !has_begun)
         {
             return Err(format!(
-                "{given} is not approved: the cosigners have seen a vote of this validator in block {height}. Stop the old signer for \
-                 good, and copy its state again"
+                "{given} is not approved: the cosigners have seen a vote from this validator in \
+                 block {height}. Stop the old signer permanently, then copy its state again"
             ));
         }
         let last = approved
             .approve(&chain, last, own.record.as_ref(), &replies)
             .map_err(|later| format!("{given} is not approved: {later}"))?;
-        info!(%chain, last = %last.hrs, "the state of the old signer is approved");
+        info!(%chain, last = %last.hrs, "approved the old signer's state");
         self.has_approval.notify_one();
         let mut beginning = self.beginning(chain, last, &own, &replies);
         beginning.by.push(self.me);
@@ -389,15 +395,18 @@ impl BeginKeeper {
             }
             Some(LateState::Doubtful) | None => {
                 return Err(format!(
-                    "chain {chain} has begun here already, below {}. If the old signer has signed since, stop it and all cosigners, and \
-                     run `cosigner state import` or `cosigner state raise` on each",
+                    "the key of chain {chain} is already active on this cosigner, with a watermark \
+                     below {}. If the old signer has signed since the activation, stop it and all \
+                     cosigners. Then run `cosigner state import` or `cosigner state raise` on each \
+                     cosigner",
                     last.hrs
                 ));
             }
         };
         self.written(&chain, &last).await?;
         if is_raised {
-            warn!(%chain, last = %last.hrs, "the chain had begun below a state of its old signer: the watermark is raised");
+            warn!(%chain, last = %last.hrs,
+                "raised the watermark: the key had been activated below a state of its old signer");
         }
         let beginning = Beginning { is_raised, ..self.beginning(chain, last, own, replies) };
         Ok(match beginning.is_late() {
@@ -428,8 +437,9 @@ impl BeginKeeper {
             return Ok(());
         }
         Err(format!(
-            "{} is NOT on the disk of this cosigner, which would forget it. Keep the validator's node stopped, repair the disk or make \
-             room on it, restart the cosigner, and give this state again",
+            "{} was NOT written to disk, so this cosigner would forget it. Keep the validator's \
+             node stopped. Repair the disk or free up space, restart the cosigner, and submit this \
+             state again",
             last.hrs
         ))
     }
@@ -479,7 +489,7 @@ impl BeginKeeper {
 
     async fn chain(&self, chain: &ChainId) -> Result<ChainSnapshot, String> {
         let own = self.chains().await?.remove(chain);
-        own.ok_or_else(|| format!("this node does not serve chain {chain}"))
+        own.ok_or_else(|| format!("this cosigner does not serve chain {chain}"))
     }
 
     /// The chains of this node, if its disk is proven to be current (I8).
@@ -487,7 +497,11 @@ impl BeginKeeper {
         let snapshot = share_calls::status(&self.events).await?.snapshot;
         match snapshot.recovery {
             None => Ok(snapshot.chains),
-            Some(_) => Err("this node still asks the others what it has signed: `cosigner status` says whom it waits for".to_owned()),
+            Some(_) => {
+                Err("this cosigner is still in state recovery. Run `cosigner status` to see which \
+                 cosigners it is waiting for"
+                    .to_owned())
+            }
         }
     }
 

@@ -30,7 +30,9 @@ impl CertificateKeeper {
         changes.mark_changed();
         while changes.changed().await.is_ok() {
             if let Err(why) = self.store().await {
-                warn!(%why, "the certificates of renewed members cannot be stored: the next start will accept former ones again");
+                warn!(%why,
+                    "cannot store rotated certificates: the previous ones will be accepted again \
+                     after a restart");
             }
         }
     }
@@ -50,7 +52,10 @@ impl CertificateKeeper {
         match self.store().await {
             Ok(()) => ControlReply::Changed { changed },
             Err(why) => {
-                let why = format!("it is done, but could not be stored for the next start: {why}");
+                let why = format!(
+                    "the certificate change is applied but could not be stored, so a restart will \
+                     undo it: {why}"
+                );
                 ControlReply::Failed { why }
             }
         }

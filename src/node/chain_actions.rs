@@ -151,8 +151,12 @@ impl ChainActions {
             };
             PendingAction {
                 chain_id: Some(chain.to_string()),
-                text: format!("`cosigner chain {command}` of chain {chain} is waiting for approvals"),
-                remedy: "run `cosigner approve` on other cosigners, or `cosigner approve --withdraw` on that one".to_owned(),
+                text: format!(
+                    "`cosigner chain {command}` of chain {chain} is waiting for approvals"
+                ),
+                remedy: "run `cosigner approve` on the other cosigners. To cancel, run `cosigner \
+                     approve --withdraw` on the cosigner that approved it"
+                    .to_owned(),
             }
         };
         self.approvals().open(Instant::now()).into_iter().map(pending).collect()
@@ -162,7 +166,7 @@ impl ChainActions {
     async fn approve(&self, proposal: &ChainProposal) -> Result<(), String> {
         self.snapshot(&proposal.chain).await?;
         self.approvals().approve(proposal.clone(), Instant::now());
-        info!(chain = %proposal.chain, action = ?proposal.action, "an action on a chain is approved");
+        info!(chain = %proposal.chain, action = ?proposal.action, "approved a chain action");
 
         let holders = self.reports(&proposal.chain).await?;
         if !holders.is_agreed(proposal) {
@@ -196,7 +200,8 @@ impl ChainActions {
         if !self.approvals().take(proposal, &holders, Instant::now()) {
             return Ok(());
         }
-        warn!(chain = %proposal.chain, action = ?proposal.action, "carrying out an approved action on a chain");
+        warn!(chain = %proposal.chain, action = ?proposal.action,
+            "applying an approved chain action");
         if let Some(command) = command {
             // Nobody takes it if this process is stopping. The next report shows that.
             let _ = self.events.send(Event::Input(Input::Command(proposal.chain.clone(), command)));
@@ -272,7 +277,7 @@ impl ChainActions {
         let mut snapshot = share_calls::status(&self.events).await?.snapshot;
         if snapshot.recovery.is_some() {
             return Err(
-                "this cosigner is still recovering its state; see `cosigner status`".to_owned()
+                "this cosigner is still in state recovery. See `cosigner status`".to_owned()
             );
         }
         snapshot

@@ -112,16 +112,23 @@ pub fn check_change(
             Role::Joins
                 if grown.as_ref().unwrap_or(&list).member_by_pin(certificate) != Some(member) =>
             {
-                return Err(format!("{} would not be member {member} here", machine.address));
+                return Err(format!(
+                    "{} would not get member ID {member} in this cosigner's member \
+                     list",
+                    machine.address
+                ));
             }
             Role::Joins => {}
             Role::Replaces if member == me && certificates.present(me) != Some(certificate) => {
                 return Err(format!(
-                    "another machine is to take the place of this one, member {me}. If that is intended, stop it for good"
+                    "the change replaces this cosigner (member {me}) with another machine. If that \
+                     is intended, stop this cosigner permanently"
                 ));
             }
             Role::Replaces if change.thresholds.len() < list.keys().len() => {
-                return Err("around a whole key no machine takes the place of another".to_owned());
+                return Err(
+                    "a cosigner cannot be replaced in a cluster that has a whole key".to_owned()
+                );
             }
             Role::Replaces | Role::Renews => {
                 certificates.clone().accept(member, certificate).map_err(text)?;
@@ -140,7 +147,10 @@ fn check_begun(home: &Home, list: &Cluster) -> Result<(), String> {
             Ok(KeyState::Suspended(_)) => "resume",
             _ => return Ok(()),
         };
-        Err(format!("chain {chain} waits for `cosigner {command}`: no machine joins before that"))
+        Err(format!(
+            "chain {chain} is waiting for `cosigner {command}`. No machine can join until that is \
+             done"
+        ))
     })
 }
 
@@ -157,10 +167,10 @@ fn kept_approval(home: &Home, start: &Start) -> Option<Approval> {
     let is_kept = stored.is_before_first_start || matches!(start, Start::StateCurrent(_));
     let kept = is_kept.then_some(Approval { is_before_first_start: false, ..stored });
     if !is_kept {
-        info!("an approval from before this start does not count: run `cosigner approve` again");
+        info!("discarded an approval from before this start. Run `cosigner approve` again");
     }
     let written = write_approval(home, kept.as_ref());
-    written.inspect_err(|why| warn!(%why, "cannot store an approval: it does not count")).ok()?;
+    written.inspect_err(|why| warn!(%why, "cannot store an approval, so it was discarded")).ok()?;
     kept
 }
 
@@ -215,18 +225,20 @@ impl ChangeKeeper {
                 Ok(ControlReply::Proposed { change: change.clone(), by: by.clone() })
             }
             ([], Some((member, why))) => Err(format!(
-                "the change that member {member} has approved does not fit here: {why}"
+                "the change approved by cosigner {member} is not valid on this cosigner: {why}"
             )),
             ([], None) => {
-                Err("no member that answers has proposed a change: `cosigner propose` or `cosigner begin` does"
+                Err("nothing to approve: no reachable cosigner has a pending proposal. Start one \
+                     with `cosigner propose` or `cosigner begin`"
                     .to_owned())
             }
             (several, _) => {
                 let by: Vec<String> =
                     several.iter().map(|(_, by)| format!("one by {}", name_members(by))).collect();
                 Err(format!(
-                    "several changes are approved: {}. Run `cosigner approve --withdraw` where the wrong one is, or the same `cosigner \
-                     propose` here as where the right one is",
+                    "different changes are approved: {}. Run `cosigner approve --withdraw` on the \
+                     cosigners that approved the wrong one, or repeat the correct `cosigner \
+                     propose` command on this cosigner",
                     by.join(", ")
                 ))
             }
@@ -242,11 +254,15 @@ impl ChangeKeeper {
         let _acting = self.acting.lock().await;
         let before = self.approval.borrow().clone();
         if before.as_ref().is_some_and(|it| it.change != change) {
-            return Err("another change is approved here: `cosigner approve` shows it, and `cosigner approve --withdraw` takes that back".to_owned());
+            return Err(
+                "this cosigner has already approved a different change. Run `cosigner approve` to \
+                 see it, or `cosigner approve --withdraw` to withdraw that approval"
+                    .to_owned(),
+            );
         }
         let machines: Vec<&str> = change.machines.iter().map(|it| it.address.as_str()).collect();
         let leaving: Vec<u16> = change.leaving.iter().map(|member| member.get()).collect();
-        info!(?machines, ?leaving, "a change is approved");
+        info!(?machines, ?leaving, "approved a change");
         let changed = before.is_none();
         let new = Approval { change, is_before_first_start: false, validators: Validators::new() };
         self.store(before.or(Some(new))).await?;

@@ -48,7 +48,8 @@ const CONNECTIONS: usize = 4;
 /// How long a client may take to send its request, and to read the reply.
 const PASSING: Duration = Duration::from_secs(1);
 /// Why a node alone is not drained.
-const ALONE: &str = "it signs alone, so nothing would be signed until it is started again";
+const ALONE: &str =
+    "it is a standalone signer, so nothing would be signed until it is started again";
 /// Pause after a connection that could not be accepted. File descriptors may have run out, which an
 /// immediate retry does not solve.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -143,7 +144,9 @@ impl ControlSocket {
             }
             Err(why) => {
                 let path = path.display();
-                warn!(%why, %path, "cannot open the socket for commands: `cosigner drain` and `cosigner leader transfer` will not work here");
+                warn!(%why, %path,
+                    "cannot open the control socket: commands such as `cosigner drain` and \
+                     `cosigner leader transfer` will not work on this cosigner");
                 None
             }
         }
@@ -178,7 +181,7 @@ async fn serve(listener: UnixListener, handler: ControlHandler) {
                     callers.spawn(serve_one(stream, number, handler.clone()));
                 }
                 Err(why) => {
-                    warn!(%why, "cannot accept the connection of a command");
+                    warn!(%why, "cannot accept a connection on the control socket");
                     sleep(PAUSE).await;
                 }
             },
@@ -192,7 +195,7 @@ async fn serve_one(mut stream: UnixStream, number: u64, handler: ControlHandler)
     let reply = match timeout(PASSING, read_line(&mut stream)).await {
         Ok(Ok(line)) => handler.answer(&line, &mut stream, number).await,
         Ok(Err(why)) => ControlReply::Unfit { why: why.to_string() },
-        Err(_) => ControlReply::Unfit { why: format!("no request within {PASSING:?}") },
+        Err(_) => ControlReply::Unfit { why: format!("no request received within {PASSING:?}") },
     };
     // The client may have left.
     let _ = timeout(PASSING, stream.write_all(to_line(&reply).as_ref())).await;
@@ -213,7 +216,7 @@ async fn read_line(stream: &mut UnixStream) -> io::Result<Zeroizing<Vec<u8>>> {
             return Ok(line);
         }
         if line.len() >= MOST_BYTES || stream.read_buf(&mut *line).await? == 0 {
-            let why = format!("a request is one line of at most {MOST_BYTES} bytes");
+            let why = format!("a request must be one line of at most {MOST_BYTES} bytes");
             return Err(io::Error::other(why));
         }
     }
@@ -242,17 +245,21 @@ impl ControlHandler {
             Ok(ControlRequest::Certificate(change)) => match &self.keepers.certificates {
                 Some(keeper) => keeper.change(&change).await,
                 None => {
-                    let why = "this node signs alone: it shows no certificate to other nodes";
+                    let why = "this is a standalone signer, so it has no cluster certificate";
                     ControlReply::Unfit { why: why.to_owned() }
                 }
             },
             Ok(ControlRequest::Members(change)) => match &self.keepers.members {
                 Some(keeper) => keeper.change(change).await,
-                None => ControlReply::Unfit { why: "this node signs alone".to_owned() },
+                None => ControlReply::Unfit {
+                    why: "this is a standalone signer, not a member of a cluster".to_owned(),
+                },
             },
             Ok(ControlRequest::Change(request)) => match &self.keepers.changes {
                 Some(keeper) => keeper.request(request).await,
-                None => ControlReply::Unfit { why: "this node signs alone".to_owned() },
+                None => ControlReply::Unfit {
+                    why: "this is a standalone signer, not a member of a cluster".to_owned(),
+                },
             },
             Err(why) => ControlReply::Unfit { why: wire_text::unknown_control_request(&why) },
         }
@@ -261,7 +268,7 @@ impl ControlHandler {
     async fn make_shares(&self, request: ControlRequest, stream: &mut UnixStream) -> ControlReply {
         let Some(maker) = self.keepers.shares.clone() else {
             return ControlReply::Unfit {
-                why: "this node signs alone: it has no shares".to_owned(),
+                why: "this is a standalone signer, so it has no shares".to_owned(),
             };
         };
         match &request {
@@ -338,7 +345,8 @@ impl ControlHandler {
         info!(to = to.map(MemberId::get), "leadership transfer requested");
         let raft = self.node.raft.borrow().clone();
         let Some(raft) = raft else {
-            let why = "this node takes no part in elections until its disk is known to be current: see /readyz";
+            let why = "this cosigner does not take part in elections until its state recovery is \
+                 complete. See /readyz";
             return ControlReply::Failed { why: why.to_owned() };
         };
         match timeout(ANSWERING, raft.hand_over(to)).await {
@@ -347,7 +355,9 @@ impl ControlHandler {
                 ControlReply::Leads { member: leader.get(), term }
             }
             Ok(Err(why)) => self.refusal(&why),
-            Err(_) => ControlReply::Failed { why: format!("not done within {ANSWERING:?}") },
+            Err(_) => ControlReply::Failed {
+                why: format!("the leadership transfer did not finish within {ANSWERING:?}"),
+            },
         }
     }
 

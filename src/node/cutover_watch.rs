@@ -72,7 +72,7 @@ impl CutoverWatch {
             }
             Ok(Err(RpcError::Silent(why))) if !self.is_named => Search::NoNode(why),
             Ok(Err(error)) => Search::Failed(error.to_string()),
-            Err(_) => Search::Failed("the search has not ended in time".to_owned()),
+            Err(_) => Search::Failed("the search timed out".to_owned()),
         }
     }
 

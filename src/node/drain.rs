@@ -64,18 +64,21 @@ fn obstacle_of(chain: &ChainId, key: &KeyFacts, snapshot: &Snapshot) -> Option<S
     let needed = usize::from(key.threshold(chain, snapshot).t());
     if able.len() < needed {
         let who = match able.is_empty() {
-            true => "no other one".to_owned(),
+            true => "no other cosigner".to_owned(),
             false => format!("only {}", name_members(&able)),
         };
         let unable = others.iter().filter_map(|(id, it)| Some((id, it.unable.get(chain)?)));
         let unable: Vec<String> =
-            unable.map(|(member, why)| format!("Member {member} cannot sign: {why}")).collect();
+            unable.map(|(member, why)| format!("Cosigner {member} cannot sign: {why}")).collect();
         let remedy = match unable.is_empty() {
-            true => "Start the others, or wait until `cosigner status` shows them as up".to_owned(),
+            true => "Start the other cosigners, or wait until `cosigner status` shows them as \
+                 up"
+            .to_owned(),
             false => unable.join(". "),
         };
         return Some(format!(
-            "a signature for chain {chain} needs {needed} cosigners, and without this one {who} can sign. {remedy}"
+            "chain {chain} needs {needed} cosigners to sign, and without this cosigner {who} can \
+             sign. {remedy}"
         ));
     }
     // A member without access to a whole key still approves.
@@ -201,12 +204,14 @@ mod tests {
         };
         assert_eq!(says(false, &[(true, true); 2]), None);
         let only_two = says(false, &[(true, true), (false, true)]).unwrap();
-        assert!(
-            only_two.contains("needs 2 cosigners, and without this one only member 2 can sign")
-        );
+        assert!(only_two.contains(
+            "needs 2 cosigners to sign, and without this cosigner only cosigner 2 can sign"
+        ));
         let without_share = says(false, &[(true, true), (true, false)]).unwrap();
-        assert!(without_share.ends_with("only member 2 can sign. Member 3 cannot sign: no share"));
-        assert!(says(false, &[]).unwrap().contains("no other one can sign"));
+        assert!(
+            without_share.ends_with("only cosigner 2 can sign. Cosigner 3 cannot sign: no share")
+        );
+        assert!(says(false, &[]).unwrap().contains("no other cosigner can sign"));
     }
 
     #[test]
@@ -238,6 +243,6 @@ mod tests {
         let says = |others: &[(bool, bool)]| obstacle(&chains(true), &snapshot(true, others));
         assert_eq!(says(&[(true, false), (true, true)]), None);
         assert!(says(&[(true, false); 2]).unwrap().contains("can use the key"));
-        assert!(says(&[(true, true)]).unwrap().contains("only member 2"));
+        assert!(says(&[(true, true)]).unwrap().contains("only cosigner 2"));
     }
 }

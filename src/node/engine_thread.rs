@@ -403,7 +403,7 @@ impl EngineThread {
             let is_gone = waiting.send(reply.verdict.clone()).is_err();
             if is_gone && matches!(reply.verdict, Verdict::Signed(_) | Verdict::Repeated(_)) {
                 // The engine keeps the signature and returns it if the validator asks again.
-                let why = "signed too late: the validator had stopped waiting".to_owned();
+                let why = "signed too late: the node had stopped waiting".to_owned();
                 reply.verdict = Verdict::NotNow(why);
             }
         }
@@ -431,9 +431,7 @@ impl EngineThread {
             key.finish(&chain);
         }
         if stopped.is_some_and(|stopped| stopped.send(()).is_err()) {
-            warn!(
-                "the node stopped waiting for the signing engine before its writes were finished"
-            );
+            warn!("shutdown did not wait for the signing engine to finish its writes");
         }
     }
 }

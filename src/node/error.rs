@@ -14,7 +14,7 @@ use crate::watermark::FileError;
 /// Why a node did not start, or stopped by itself.
 #[derive(Debug, thiserror::Error)]
 pub enum NodeError {
-    #[error("{what} = \"{address}\" cannot be listened on: {source}")]
+    #[error("cannot bind {what} = \"{address}\": {source}")]
     Listen { what: &'static str, address: SocketAddr, source: io::Error },
     #[error(transparent)]
     Key(#[from] ChainKeyError),
@@ -22,18 +22,19 @@ pub enum NodeError {
     Setup(#[from] SetupError),
     #[error("raft did not start: {0}")]
     Raft(#[from] RaftError),
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the operating system: {0}")]
     Random(#[from] getrandom::Error),
     #[error(transparent)]
     Rollback(#[from] RollbackError),
     #[error(transparent)]
     Watermarks(#[from] FileError),
-    #[error("cannot store the proof that this disk is current: {0}")]
+    #[error("cannot record that this disk is current: {0}")]
     Keep(#[from] KeepError),
     #[error(
-        "another process of this member has begun as {begun}, this one was {own}: a copy of this home was started \
-         somewhere, or this state was brought back from a backup. This one has stopped, so that only one signs. Find the \
-         other one, stop one of them for good, and start the right one again"
+        "another process of this cosigner has started as incarnation {begun}, superseding \
+         incarnation {own}. Either a copy of this home was started somewhere, or this state was \
+         restored from a backup. This process has stopped so that only one of them signs. Find the \
+         other process, stop one of the two permanently, and start the correct one again"
     )]
     Superseded {
         own: Incarnation,
@@ -41,16 +42,17 @@ pub enum NodeError {
         begun: Incarnation,
     },
     #[error(
-        "cannot write what the other cosigners answered, so this cosigner cannot sign: repair the disk, then start again"
+        "cannot store the result of state recovery, so this cosigner cannot sign. Repair the disk, \
+         then start the cosigner again"
     )]
     NotStarted,
     #[error(transparent)]
     Frost(#[from] FrostError),
-    #[error("the system refuses a thread, a signal or a runtime: {0}")]
+    #[error("cannot set up a thread, signal handler or runtime: {0}")]
     System(io::Error),
-    #[error("this process has stopped to start anew, and the system refuses that: {0}")]
+    #[error("the cosigner stopped for a reload but could not restart itself: {0}")]
     NotStartedAnew(io::Error),
-    #[error("{0} ended by itself; see the lines above")]
+    #[error("{0} stopped unexpectedly. See the preceding log lines")]
     Ended(&'static str),
 }
 

@@ -132,7 +132,7 @@ impl Explainer {
         // Its events are a level deeper than those of a history.
         let present = Some(answer).filter(|answer| fields(answer, 4) <= MOST_FIELDS);
         let present = present.and_then(|answer| Present::decode(answer.as_slice()).ok());
-        let reason = "its answer is too long, or malformed".to_owned();
+        let reason = "its answer is too long or malformed".to_owned();
         let mut present = present.ok_or(RaftCallError::Refused { to, reason })?;
         present.complete(earlier.unwrap_or_default());
         Ok(present)

@@ -110,18 +110,23 @@ impl Keeping {
                 match self.count() {
                     // Whoever has asked may have left.
                     Ok(()) => drop(counted.send(())),
-                    Err(why) => error!(%why, "could not count a change of this home"),
+                    Err(why) => error!(%why, "could not record a change to the home directory"),
                 }
                 return None;
             }
             Task::Forget(members) => {
                 if let Err(why) = self.incarnation_store.forget(&members) {
-                    error!(%why, "could not forget members that have left: before the next start, run the same `cosigner member` command again while this node is stopped");
+                    error!(%why,
+                        "could not delete the records of removed members. Before the next start, \
+                         run the same `cosigner member` command again while this cosigner is \
+                         stopped");
                 }
                 return None;
             }
             Task::Store(signed_incarnation) => self.store(&signed_incarnation).or_else(|why| {
-                error!(%why, member = %signed_incarnation.member(), "could not record the new incarnation of another member: its state recovery gets no answer from this cosigner");
+                error!(%why, member = %signed_incarnation.member(),
+                    "could not record another cosigner's new incarnation, so this cosigner will \
+                     not answer its state recovery");
                 Ok(Input::IncarnationNotStored(signed_incarnation.member()))
             }),
             Task::Begin { number } => self.begin(number).map(Input::IncarnationBegun),
@@ -141,7 +146,7 @@ impl Keeping {
     fn store(&mut self, signed_incarnation: &SignedIncarnation) -> Result<Input, KeepError> {
         self.incarnation_store.record(std::slice::from_ref(signed_incarnation))?;
         let noted = self.boot_record.note(self.incarnation_store.seq());
-        noted.map_err(|why| format!("cannot write the witness: {why}"))?;
+        noted.map_err(|why| format!("cannot write the boot record: {why}"))?;
         Ok(Input::IncarnationStored {
             member: signed_incarnation.member(),
             incarnation: signed_incarnation.incarnation(),
@@ -176,8 +181,8 @@ impl Keeping {
 
     /// Writes a new tag to the disk, then the boot record of every file there.
     fn prove(&mut self) -> Result<(), KeepError> {
-        let tag =
-            Tag::draw().map_err(|why| format!("the system gives no random numbers: {why}"))?;
+        let tag = Tag::draw()
+            .map_err(|why| format!("cannot get random numbers from the operating system: {why}"))?;
         self.incarnation_store.prove(&tag)?;
         self.boot_record.begin(&tag, self.incarnation_store.seq())
     }
@@ -190,5 +195,5 @@ pub(super) fn sign_incarnation(
     incarnation: Incarnation,
 ) -> Result<SignedIncarnation, KeepError> {
     SignedIncarnation::begin(identity, me, incarnation)
-        .map_err(|why| format!("this member's identity cannot sign: {why}").into())
+        .map_err(|why| format!("cannot sign with this cosigner's certificate key: {why}").into())
 }

@@ -48,6 +48,6 @@ impl KeptHistory {
 async fn store(history: History, home: Home, is_complete: bool) {
     let stored = spawn_blocking(move || write_history(&home, &history.to_bytes(is_complete)));
     if let Ok(Err(why)) = stored.await {
-        debug!(%why, "what `cosigner explain` knows could not be stored for the next start");
+        debug!(%why, "could not store the history that `cosigner explain` uses after a restart");
     }
 }

@@ -32,7 +32,7 @@ pub(super) struct PresentShares {
     pub(super) unsettled: Option<BTreeSet<MemberId>>,
 }
 
-const LATER: &str = "later shares are in force by now";
+const LATER: &str = "newer shares are already active";
 
 /// A home whose node runs, and what opens its `keys/` again.
 #[derive(Clone, Debug)]
@@ -153,8 +153,9 @@ impl KeyShares<'_> {
             next.as_ref().is_some_and(|next| always_meet((&next.0, next.1), (&other.0, other.1)))
         };
         if !others.collect::<Vec<_>>().iter().all(meets) {
-            let why = "has shares of an unfinished change, which could sign beside these: run `cosigner reshare` alone first, or \
-                       with --remove if a member is gone that was to get one";
+            let why = "it still has shares from an unfinished change, which could sign alongside the new \
+                 ones. First run `cosigner reshare` without flags, or with --remove if a cosigner \
+                 that was to get a share is gone";
             return Err(why.to_owned());
         }
         let next = cluster.with_key(key).map_err(text)?;
@@ -174,7 +175,7 @@ impl KeyShares<'_> {
         let (cluster, chain) = (self.home.cluster().map_err(text)?, key.chain.clone());
         match cluster.keys().get(&chain) {
             Some(listed) if *listed == key => {}
-            Some(_) => return Err(format!("has another key for chain {chain}")),
+            Some(_) => return Err(format!("it already has a different key for chain {chain}")),
             None => {
                 self.check_whole(&cluster, &key)?;
                 self.begin_key(&cluster, &key, first, now)?;
@@ -182,7 +183,7 @@ impl KeyShares<'_> {
                 replace(&self.home.cluster_toml(), list.as_bytes()).map_err(text)?;
             }
         }
-        let tables = tables.ok_or_else(|| "has not been told where the key is".to_owned());
+        let tables = tables.ok_or_else(|| "the location of the key was not given".to_owned());
         Ok(tables.and_then(|tables| self.serve_from_next_start(&chain, Some(tables))).err())
     }
 
@@ -190,13 +191,15 @@ impl KeyShares<'_> {
     fn check_whole(&self, cluster: &Cluster, key: &ClusterKey) -> Result<(), String> {
         if self.keystore.knows(&key.chain, &key.public_key).map_err(text)? {
             return Err(format!(
-                "this key of chain {} was split in this cluster: as a whole key it needs a new one",
+                "this key of chain {} has been split in this cluster. To use it as a whole key, \
+                 create a new cluster",
                 key.chain
             ));
         }
         if !cluster.signers().iter().eq(cluster.members().keys()) {
             return Err(
-                "a member of the list has no share of the other keys: finish that change first"
+                "a cosigner in the member list has no share of the other keys. Finish that \
+                 membership change first"
                     .to_owned(),
             );
         }
@@ -215,8 +218,9 @@ impl KeyShares<'_> {
             return Ok(());
         }
         Err(format!(
-            "this key of chain {} has left its member list. It cannot come back once the members have changed or its shares were renewed: \
-             make a new cluster for it. If the others still have the key, put their cluster.toml there",
+            "this key of chain {} was dropped from the member list. It cannot be added again after \
+             a membership change or a reshare, so create a new cluster for it. If the other \
+             cosigners still have the key, copy their cluster.toml to the cosigner that dropped it",
             key.chain
         ))
     }
@@ -370,7 +374,7 @@ fn recorded(home: &Home, chain: &ChainId, key: &KeyId) -> Result<Option<Stored>,
 }
 
 fn none(chain: &ChainId) -> String {
-    format!("there is no share of a key for chain {chain}")
+    format!("there is no key share for chain {chain}")
 }
 
 fn text(why: impl Display) -> String {

@@ -18,7 +18,8 @@ pub(super) fn open(what: &'static str, address: SocketAddr) -> Result<TcpListene
         Err(why) if why.kind() == io::ErrorKind::AddrNotAvailable => {
             let ip = address.ip();
             warn!(
-                "{what} = \"{address}\": {ip} is not an address of this machine (yet); connections work as soon as it is"
+                "{what} = \"{address}\": {ip} is not an address of this machine. Connections will \
+                 work once the address is assigned"
             );
             open_before_address(address)
         }

@@ -26,7 +26,7 @@ impl MemberKeeper {
     /// Makes a change, and replies when it is on the disk and in force.
     pub(super) async fn change(&self, change: MemberChange) -> ControlReply {
         let setup = self.setup.lock().await;
-        info!(?change, "another member list requested");
+        info!(?change, "member list change requested");
         let next = match self.shares.vault().change_members(change).await {
             Ok(next) => next,
             Err(why) => return ControlReply::Failed { why },
@@ -42,7 +42,8 @@ impl MemberKeeper {
             });
             if let Err(why) = taken {
                 let why = format!(
-                    "the list is changed, but not in force before this node's next start: {why}"
+                    "the member list was updated, but the change is not applied until this \
+                     cosigner restarts: {why}"
                 );
                 return ControlReply::Failed { why };
             }

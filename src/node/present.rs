@@ -80,13 +80,15 @@ pub(super) fn strips(
 
 pub(super) fn status_of(member: MemberId, status: &str) -> Result<Status, String> {
     if status.is_empty() {
-        return Err("its signing engine does not answer, or its release cannot tell".to_owned());
+        return Err("its signing engine is not responding, or its release does not report a \
+             status"
+            .to_owned());
     }
     if status.len() > MOST_STATUS_BYTES {
         return Err("its status is too long".to_owned());
     }
     let status: Status = serde_json::from_str(status)
-        .map_err(|why| format!("its release tells its status in another way: {why}"))?;
+        .map_err(|why| format!("its release reports its status in an unknown format: {why}"))?;
     // Nobody speaks for another member.
     Ok(Status { node_id: member.get(), ..status })
 }

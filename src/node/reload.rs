@@ -106,8 +106,11 @@ impl Reloader {
         };
         Some(PendingAction {
             chain_id: None,
-            text: format!("a reload {what}"),
-            remedy: "it continues by itself; `cosigner reload --force` does not wait".to_owned(),
+            text: format!("a reload is {what}"),
+            remedy:
+                "the reload will continue automatically. To skip the wait, run `cosigner reload \
+                 --force`"
+                    .to_owned(),
         })
     }
 
@@ -130,7 +133,7 @@ impl Reloader {
                 return ControlReply::Changed { changed: false };
             }
             Ok(Some(changes)) => {
-                info!(changed = %changes.names(), "reload: this node will start anew");
+                info!(changed = %changes.names(), "reload: this cosigner will restart");
                 let what = format!("changed: {}", changes.names());
                 let chains =
                     if reload == Reload::Forced { BTreeSet::new() } else { changes.chains };
@@ -167,7 +170,7 @@ impl Reloader {
             if !chains.is_empty()
                 && let Some(why) = self.hindrance(node, &chains).await
             {
-                self.state.send_if_modified(|state| state.waits_for(format!("waits: {why}")));
+                self.state.send_if_modified(|state| state.waits_for(format!("waiting: {why}")));
                 tokio::time::sleep(LOOK_AGAIN).await;
                 continue;
             }
@@ -190,7 +193,7 @@ impl Reloader {
 }
 
 fn refused(why: String) -> State {
-    warn!(why, "reload: refused, this node goes on as it was");
+    warn!(why, "reload: failed, the previous configuration is still active");
     State::Refused(why)
 }
 
@@ -201,7 +204,7 @@ impl State {
         if *what == why {
             return false;
         }
-        info!("reload {why}");
+        info!("reload is {why}");
         (*what, *is_waiting) = (why, true);
         true
     }

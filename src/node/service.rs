@@ -55,7 +55,8 @@ impl RunningService {
                 let key = facts.id.as_str();
                 warn!(
                     key,
-                    "callers = \"any\": every client that reaches the port may sign with this service key"
+                    "callers = \"any\": any client that can reach the port can sign with this \
+                     service key"
                 );
             }
             let id = facts.id.clone();
@@ -111,8 +112,12 @@ impl Service {
     pub(super) fn check_unoffered(&self, public_key: &[u8]) -> Result<(), String> {
         self.directory.statuses().iter().try_for_each(|KeyStatus { facts, public_key: offered, .. }| match offered {
             Some(offered) if offered.as_bytes() != public_key => Ok(()),
-            Some(_) => Err(format!("this is service key {:?}, which gRPC callers use: a chain needs another key", facts.id)),
-            None => Err(format!("service key {:?} cannot be reached, so it is not known to be another key: mend that first", facts.id)),
+            Some(_) => Err(format!(
+                "this key is service key {:?}, which gRPC clients can sign with. Use a different \
+                 key for the chain", facts.id)),
+            None => Err(format!(
+                "cannot check that this key differs from service key {:?}, which is unavailable. \
+                 Fix the service key first", facts.id)),
         })
     }
 

@@ -16,7 +16,7 @@ use crate::types::{Incarnation, MemberId};
 /// How long a member may take for one step. It writes to its disk, and asks all others.
 const STEP: Duration = Duration::from_secs(20);
 
-pub(super) const STOPPING: &str = "this node is stopping";
+pub(super) const STOPPING: &str = "this cosigner is stopping";
 
 #[derive(Clone)]
 pub(super) struct OtherMembers {
@@ -56,10 +56,10 @@ impl<C> Envelope<C> {
     pub(super) fn open(self, from: MemberId, own: &Snapshot) -> Result<C, String> {
         let latest = own.incarnations.get(&from).copied().map(sent);
         if latest > Some(self.by) {
-            return Err("another process of the member that asks has begun since".to_owned());
+            return Err("the calling cosigner has been superseded by a newer process".to_owned());
         }
         if self.to > Some(sent(own.incarnation)) {
-            return Err("another process of this member has begun since".to_owned());
+            return Err("the called cosigner has been superseded by a newer process".to_owned());
         }
         Ok(self.call)
     }
@@ -74,7 +74,7 @@ impl Peers for OtherMembers {
 /// Why a call has no answer. The text completes a sentence that starts with the cosigner that was called.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CallError {
-    #[error("runs a release that does not know this call")]
+    #[error("is running a release that does not support this request")]
     UnknownCall,
     #[error("{0}")]
     NoAnswer(String),
@@ -98,22 +98,25 @@ impl OtherMembers {
         call: &(impl Serialize + Sync),
         limit: Duration,
     ) -> Result<R, CallError> {
-        let own = status(&self.events).await.map_err(CallError::NoAnswer)?.snapshot;
+        let own = status(&self.events)
+            .await
+            .map_err(|why| CallError::NoAnswer(format!("was not asked, because {why}")))?
+            .snapshot;
         let call = serde_json::to_vec(&Envelope::new(call, to, &own))
             .map_err(|error| CallError::NoAnswer(error.to_string()))?;
 
         let reply = self.channels.make_shares(to, call, limit).await.map_err(|error| {
             CallError::NoAnswer(match error {
                 RaftCallError::UnknownCall { .. } => return CallError::UnknownCall,
-                RaftCallError::Deadline { .. } => format!("has not answered within {limit:?}"),
+                RaftCallError::Deadline { .. } => format!("did not answer within {limit:?}"),
                 RaftCallError::Unreachable { reason, .. } => format!("cannot be reached: {reason}"),
-                RaftCallError::Refused { reason, .. } => format!("refuses: {reason}"),
+                RaftCallError::Refused { reason, .. } => format!("refused: {reason}"),
                 other => other.to_string(),
             })
         })?;
 
         let problem =
-            if reply.is_empty() { "is starting or stopping" } else { "gives a malformed answer" };
+            if reply.is_empty() { "is starting or stopping" } else { "sent a malformed answer" };
         serde_json::from_slice(&reply).map_err(|_| CallError::NoAnswer(problem.to_owned()))
     }
 }
@@ -152,8 +155,8 @@ mod tests {
         assert_eq!(opened(knows(2, (2, 3)), knows(3, (1, 2))), Ok("call".to_owned()));
         assert_eq!(opened(knows(2, (3, 9)), knows(3, (3, 9))), Ok("call".to_owned()), "unknown");
         let why = opened(knows(2, (2, 3)), knows(3, (1, 4))).unwrap_err();
-        assert!(why.contains("the member that asks"), "{why}");
+        assert!(why.contains("the calling cosigner"), "{why}");
         let why = opened(knows(2, (2, 4)), knows(3, (1, 2))).unwrap_err();
-        assert!(why.contains("another process of this member"), "{why}");
+        assert!(why.contains("the called cosigner"), "{why}");
     }
 }

@@ -30,16 +30,17 @@ use crate::types::{Algorithm, ChainId, Cluster, ClusterKey, MemberId};
 use crate::watermark::{JumpLimit, Record, Stored};
 
 /// A renewal needs no operator's consent, unless a member knows other holders than the rest.
-const FORMER_HOLDERS: &str = "If the keys/ of a member are from before others got shares or lost them, make it the same member again, \
-                              in an empty home, with `cosigner member replace`";
+const FORMER_HOLDERS: &str = "If a cosigner's keys/ directory is from before a membership change, replace that cosigner \
+     with `cosigner propose --replace`, using an empty home directory (see docs/membership.md)";
 
-const LISTED_EARLIER: &str = "has got an earlier state for this key from a run before, and the key may sign from there: it does NOT wait. \
-     Finish with that state, and give a later one to `cosigner begin` on each before the validator's node starts";
+const LISTED_EARLIER: &str = "a previous run gave it an earlier state for this key, so the key is NOT staged and may sign \
+     from that state. Finish the import with the earlier state. Then pass the later state to \
+     `cosigner begin` on each cosigner before the validator's node starts";
 
 /// How long the watermark may take to be written.
 const WRITING: Duration = Duration::from_secs(5);
 
-const NO_SHARE: &str = "has no share of this key";
+const NO_SHARE: &str = "it has no share of this key";
 
 /// This node, as the others make shares with it.
 pub(super) type ShareMaker = Member<OtherMembers, HomeVault>;
@@ -89,13 +90,13 @@ pub(super) async fn carry_out(
         ControlRequest::AdoptShard(shard) => match maker.adopt(shard, &say).await.map_err(text)? {
             Adoption::Done(key) => made(&key),
             Adoption::Waits(missing) => {
-                missing.iter().for_each(|(member, why)| say(format!("member {member} {why}")))
+                missing.iter().for_each(|(member, why)| say(format!("cosigner {member} {why}")))
             }
         },
         ControlRequest::RenewShares { chain, threshold, with, without } => {
             renew(maker, chain, &Wish { threshold, with, without }, &say, made).await?
         }
-        _ => return Err("that makes no shares".to_owned()),
+        _ => return Err("this request does not create shares".to_owned()),
     }
     Ok(())
 }
@@ -110,7 +111,9 @@ async fn renew(
 ) -> Result<(), String> {
     let is_one = chain.is_some();
     if is_one && wish.changes_holders() {
-        return Err("all keys have the same holders: leave --chain-id out".to_owned());
+        return Err("a membership change applies to all keys. Run the command without \
+             --chain-id"
+            .to_owned());
     }
     let chains = match chain {
         Some(chain) => vec![chain],
@@ -126,7 +129,8 @@ async fn renew(
             // Such a key signs nothing any more, and must not hold up the others.
             Err(why @ CustodyError::TooFew { .. }) if !is_one && !maker.vault().serves(&chain) => {
                 say(format!(
-                    "chain {chain} is left as it is: {why}. If it has ended, run `cosigner member drop-key {chain}` on each cosigner"
+                    "skipped chain {chain}: {why}. If the chain has ended, run `cosigner member \
+                     drop-key {chain}` on each cosigner"
                 ))
             }
             Err(why) => {
@@ -199,7 +203,7 @@ impl Vault for HomeVault {
             shares.put_in_force(key, generation, serial, tables.as_deref())
         };
         let left = self.change(chain, put).await?.map(|why| not_in_settings(chain, &why));
-        info!(%chain, generation = generation.number, "new shares of the key are in force");
+        info!(%chain, generation = generation.number, "the new shares are active");
         Ok(left)
     }
 
@@ -212,8 +216,11 @@ impl Vault for HomeVault {
         self.change(chain, move |shares| shares.forget_former(&changed, generation)).await?;
         let purged = self.blocking(|home, _| home.open()?.purge()).await;
         Ok(purged.err().map(|why| {
-            warn!(%chain, why, "the former share is deleted, but could still be read from this disk");
-            format!("the former share is deleted, but could still be read from its disk: {why}")
+            warn!(%chain, why,
+                "the previous share was deleted but may still be recoverable from this disk");
+            format!(
+                "the previous share was deleted but may still be recoverable from its disk: {why}"
+            )
         }))
     }
 
@@ -239,7 +246,7 @@ impl Vault for HomeVault {
         records: Vec<Bytes>,
         lowest: u32,
     ) -> Result<(), String> {
-        let malformed = || "was told something that is no watermark".to_owned();
+        let malformed = || "it received a malformed watermark".to_owned();
         let told = records.iter().map(|it| Stored::from_bytes(&it.0).ok_or_else(malformed));
         let told: Vec<Stored> = told.collect::<Result<_, _>>()?;
         let served = self.serves(chain);
@@ -256,8 +263,10 @@ impl Vault for HomeVault {
             })
         };
         if told.iter().any(|it| it.chain != *chain || is_far(it)) {
-            return Err("was told of a height that is too far above its own, or of another chain"
-                .to_owned());
+            return Err(
+                "it received a watermark that is too far above its own or belongs to another chain"
+                    .to_owned(),
+            );
         }
         let records: Vec<Record> = told.into_iter().map(|it| it.record).collect();
         let name = chain.clone();
@@ -293,7 +302,7 @@ impl Vault for HomeVault {
         let list =
             move |shares: &KeyShares<'_>| shares.list_whole(key, &first, tables.as_deref(), wall());
         let left = self.change(chain, list).await?.map(|why| not_in_settings(chain, &why));
-        info!(%chain, "the whole key is in the member list");
+        info!(%chain, "added the whole key to the member list");
         Ok(left)
     }
 
@@ -348,8 +357,8 @@ impl HomeVault {
         let is_move = matches!(change, MemberChange::Move(..));
         if !is_move && self.status().await?.snapshot.recovery.is_some() {
             return Err(
-                "this node still asks the others what it has signed: wait until `cosigner status` shows it as ready, or stop it \
-                        for this"
+                "this cosigner is still in state recovery. Wait until `cosigner status` shows it \
+                 as ready, or stop it and run the command again"
                     .to_owned(),
             );
         }
@@ -383,7 +392,7 @@ impl HomeVault {
     pub(super) async fn count_change(&self) -> Result<(), String> {
         let (counted, done) = oneshot::channel();
         let sent = self.events.send(Event::HomeChanges(counted)).is_ok();
-        let why = "its disk refuses to note that shares change: see its log";
+        let why = "the cosigner could not record the change on its disk. Check its log";
         done.await.map_err(|_| if sent { why } else { STOPPING }.to_owned())
     }
 
@@ -411,7 +420,7 @@ impl HomeVault {
                 sleep(Duration::from_millis(5)).await;
             }
         });
-        written.await.map_err(|_| "has not written its watermark in time".to_owned())?
+        written.await.map_err(|_| "it did not write its watermark in time".to_owned())?
     }
 
     async fn split_chains(&self) -> Result<Vec<ChainId>, String> {
@@ -468,8 +477,11 @@ impl HomeVault {
 }
 
 fn not_in_settings(chain: &ChainId, why: &str) -> String {
-    warn!(%chain, why, "cosigner.toml does not have the new chain: add its [[chain]] by hand");
-    format!("its cosigner.toml does not have the chain, so add its [[chain]] there by hand: {why}")
+    warn!(%chain, why,
+        "could not add the new chain to cosigner.toml. Add its [[chain]] table manually");
+    format!(
+        "could not add the chain to its cosigner.toml ({why}). Add the [[chain]] table manually"
+    )
 }
 
 /// What the engine tells others of a chain that it does not serve.

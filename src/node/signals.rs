@@ -93,7 +93,7 @@ impl Signals {
             }),
             ended = raft => return Err(match ended {
                 Ok(Err(why)) => why,
-                _ => NodeError::Ended("the start of Raft"),
+                _ => NodeError::Ended("Raft startup"),
             }),
         }
         Ok(None)
@@ -122,7 +122,7 @@ impl StopSignals {
 async fn reload_at_each(hangup: &mut Signal, reloader: &Reloader) -> Infallible {
     loop {
         hangup.recv().await;
-        info!("SIGHUP: reading the settings again");
+        info!("SIGHUP: reloading the configuration");
         reloader.request(Reload::Asked).await;
         tokio::time::sleep(PAUSE).await;
     }
@@ -138,7 +138,7 @@ async fn survive(signals: &mut [(&'static str, Signal)]) -> Infallible {
             })
         });
         let (name, ..) = select_all(next).await;
-        info!("{name}: this node goes on");
+        info!("{name}: ignored");
         tokio::time::sleep(PAUSE).await;
     }
 }

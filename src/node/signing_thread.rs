@@ -74,7 +74,7 @@ async fn sign(
     if let Some(network) = network
         && let Err(why) = network.open(&mut services, &peer_events, stop)
     {
-        error!(%why, "cannot accept connections of other cosigners");
+        error!(%why, "cannot accept connections from other cosigners");
         return None;
     }
     for ValidatorSettings { chain, address } in validators {
@@ -116,7 +116,7 @@ impl Network {
             incoming,
             stopped(stop.clone()),
         );
-        services.spawn(run_until_error(serving, "the service for other cosigners has ended"));
+        services.spawn(run_until_error(serving, "the server for other cosigners has stopped"));
         let dialling = peer::dial_all(setup, events.clone(), stopped(stop));
         services.spawn(run_until_error(dialling, "this cosigner no longer connects to the others"));
         Ok(())

@@ -284,7 +284,7 @@ impl Node {
                 let members = cluster.borrow().members().len();
                 info!(version = VERSION, member = %self.me, members, "started");
             }
-            None => info!(version = VERSION, "started alone"),
+            None => info!(version = VERSION, "started as a standalone signer"),
         }
     }
 
@@ -359,7 +359,7 @@ impl Node {
         let finished = self.events.send(Event::Stop(sender)).is_err()
             || tokio::time::timeout(FINISHING, stopped).await.is_ok();
         if !finished {
-            warn!("the watermark writes did not finish in time: the disk does not respond");
+            warn!("the watermark writes did not finish in time: the disk is not responding");
         }
         self.stop.send_replace(true);
         let raft = raft.borrow().clone();

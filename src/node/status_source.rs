@@ -103,7 +103,8 @@ impl StatusSource {
         let own = engine.map(|engine| self.assemble(engine));
         let observed = self.observed.borrow();
         let mut members = observed.others.clone();
-        members.insert(self.me, own.ok_or_else(|| "its signing engine does not answer".to_owned()));
+        members
+            .insert(self.me, own.ok_or_else(|| "its signing engine is not responding".to_owned()));
         let votes = Arc::clone(&observed.votes);
         let mut view = View { me: self.me, now: wall(), members, votes, findings: Vec::new() };
         judge(&mut view);
@@ -181,10 +182,14 @@ impl StatusSource {
     fn pending(&self) -> Vec<PendingAction> {
         let Keepers { actions, begins, shares, reloader, .. } = &self.keepers;
         let imports = shares.iter().flat_map(|shares| shares.chains_with_shard());
-        let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| PendingAction {
+        let imports = imports.filter(|chain| !self.chains.contains_key(chain)).map(|chain| {
+            PendingAction {
             chain_id: Some(chain.to_string()),
             text: format!("the key of chain {chain} is imported, but not on all cosigners yet"),
-            remedy: "run the same command on the others, each with its own file, before this cosigner restarts".to_owned(),
+            remedy:
+                "run the same command on the other cosigners, each with its own file, before this \
+                 cosigner restarts".to_owned(),
+        }
         });
         imports.chain(begins.pending()).chain(actions.pending()).chain(reloader.pending()).collect()
     }
@@ -199,8 +204,9 @@ impl StatusSource {
         let mut split = cluster.keys().values().filter(|key| key.threshold.is_some());
         if let Some(chain) = engine.snapshot.unserved.first() {
             return Some(format!(
-                "this cosigner has a share of chain {chain}, and does not use it yet: run `cosigner reload`. If it says the same \
-                 again, copy the [[chain]] of another cosigner.toml to this one"
+                "this cosigner has a share for chain {chain} but is not using it yet. Run \
+                 `cosigner reload`. If this message persists, copy the [[chain]] table from \
+                 another cosigner's cosigner.toml"
             ));
         }
         let me = self.me;

@@ -33,6 +33,6 @@ pub(super) fn reloading() {
 /// Does nothing unless systemd has started this process and wants to know.
 fn tell(state: &[NotifyState<'_>]) {
     if let Err(why) = notify(state) {
-        warn!(%why, "systemd cannot be told how this node is");
+        warn!(%why, "cannot notify systemd");
     }
 }

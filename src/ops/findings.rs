@@ -45,16 +45,16 @@ pub fn judge(view: &mut View) {
 /// The worst first.
 fn all_findings(view: &View) -> Vec<Finding> {
     let Some(own) = view.own() else {
-        let text = "the signing engine of this member does not answer (not_alive)";
+        let text = "this cosigner's signing engine is not responding (not_alive)";
         return vec![
-            Finding::warning("not_alive", text, "read its log, then restart it").problem_if(true),
+            Finding::warning("not_alive", text, "check its log, then restart it").problem_if(true),
         ];
     };
     // Everything else follows from this, and its remedies would be wrong.
     if own.removed {
         let text = "this cosigner was removed from the cluster";
-        let remedy =
-            "run `systemctl disable --now cosigner`, and delete its home directory and its backups";
+        let remedy = "run `systemctl disable --now cosigner`, then delete its home directory and its \
+             backups";
         return vec![Finding::warning("removed", text, remedy)];
     }
     let mut findings = Vec::from_iter(backups::restored(view, own));
@@ -72,7 +72,7 @@ fn all_findings(view: &View) -> Vec<Finding> {
         for finding in findings.iter_mut().filter(lacks_share) {
             finding.remedy.insert_str(
                 0,
-                "wait for the change of members that is under way. If this outlasts it, ",
+                "wait for the membership change to finish. If this finding remains, ",
             );
         }
     }

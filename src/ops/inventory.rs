@@ -67,12 +67,14 @@ impl InventoryChanges {
     pub fn way_forward(&self, member: u16) -> String {
         if !self.members && !self.certificates && self.added.is_empty() {
             return format!(
-                "with member {member} running, run `cosigner reshare` on another cosigner"
+                "run `cosigner reshare` on another cosigner while cosigner {member} is running"
             );
         }
         format!(
-            "do not start a cosigner that has left or was replaced. Stop member {member}, empty its home, and restore a later backup. \
-             Without one, run `cosigner join` there and `cosigner propose --replace` on another cosigner; see docs/backups.md"
+            "stop cosigner {member}, empty its home directory and restore a newer backup. If you \
+             have none, run `cosigner join` there and pass its join request to `cosigner propose \
+             --replace` on another cosigner. Do not start a cosigner that has been removed or \
+             replaced. See docs/backups.md"
         )
     }
 }
@@ -84,7 +86,7 @@ impl fmt::Display for InventoryChanges {
             parts.push("members have joined or left".to_owned());
         }
         if self.certificates {
-            parts.push("a member was replaced or has a new certificate".to_owned());
+            parts.push("a cosigner was replaced or has a new certificate".to_owned());
         }
         for (chains, what) in
             [(&self.added, "added"), (&self.removed, "removed"), (&self.reshared, "reshared")]
@@ -128,7 +130,7 @@ mod tests {
             ),
             (
                 inventory("abz", &[("x", "k", 2)]),
-                "a member was replaced or has a new certificate",
+                "a cosigner was replaced or has a new certificate",
                 "--replace",
             ),
             (inventory("abc", &[("x", "l", 1), ("y", "m", 1)]), "2 chains were added", "--replace"),

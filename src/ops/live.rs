@@ -68,11 +68,11 @@ pub(super) async fn events(
 ) -> Result<impl IntoResponse, (StatusCode, &'static str)> {
     // Another site could not read a stream, but take the places of all.
     if is_for_another_site(&headers) {
-        return Err((StatusCode::FORBIDDEN, "only for the page of this address\n"));
+        return Err((StatusCode::FORBIDDEN, "cross-site requests are not allowed\n"));
     }
     let place = Arc::clone(&live.places).try_acquire_owned();
     let place =
-        place.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many pages are open\n"))?;
+        place.map_err(|_| (StatusCode::SERVICE_UNAVAILABLE, "too many status pages are open\n"))?;
     let samples = live.samples.subscribe();
     live.wanted.notify_one();
     let mut stopping = live.stopping;

@@ -24,7 +24,7 @@ const LIBRARIES: &str =
 pub enum LogError {
     #[error("[log] level: {0}")]
     Level(#[from] ParseError),
-    #[error("cannot start to log: {0}")]
+    #[error("cannot start logging: {0}")]
     System(#[from] std::io::Error),
 }
 

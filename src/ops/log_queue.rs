@@ -42,7 +42,7 @@ impl LogQueue {
                     if lost > told {
                         warn!(
                             lines = lost - told,
-                            "log lines were lost: nobody read them, or there was no room for them"
+                            "log lines were lost because the log output was blocked or full"
                         );
                         told = lost;
                     }
@@ -87,7 +87,7 @@ pub(super) fn log_queue() -> io::Result<&'static LogQueue> {
         let writer = move || LOG.get().map(|log| log.carry_out(queue, io::stderr()));
         thread::Builder::new().name("log".to_owned()).spawn(writer)?;
     }
-    LOG.get().ok_or_else(|| io::Error::other("there is no log"))
+    LOG.get().ok_or_else(|| io::Error::other("logging is not initialized"))
 }
 
 pub(super) fn lost_log_lines() -> u64 {

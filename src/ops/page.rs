@@ -66,6 +66,9 @@ fn text(view: &View) -> String {
         let age = finding.age(view.now.0 / 1000);
         let _ = writeln!(text, "{} ({age})\n  {}", finding.text, finding.remedy);
     }
-    text.push_str("\nOpen this address in a browser for the live page. For scripts: /readyz, /status, /metrics\n");
+    text.push_str(
+        "\nOpen this address in a browser for the status page. For scripts: /readyz, \
+                   /status, /metrics\n",
+    );
     text
 }

@@ -30,7 +30,7 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 
 type Unavailable = (StatusCode, &'static str);
 const UNAVAILABLE: Unavailable =
-    (StatusCode::SERVICE_UNAVAILABLE, "the signing engine does not answer\n");
+    (StatusCode::SERVICE_UNAVAILABLE, "the signing engine is not responding\n");
 
 /// Serves until the shutdown resolves. With `hosts`, only to callers that ask for one of these names, an address or `localhost`.
 pub async fn serve<S: Source>(
@@ -81,7 +81,8 @@ async fn check_host(
     if hosts.iter().all(is_known) {
         return next.run(request).await;
     }
-    (StatusCode::FORBIDDEN, "this name is not in [ops] hosts of cosigner.toml\n").into_response()
+    (StatusCode::FORBIDDEN, "this host name is not listed in [ops] hosts in cosigner.toml\n")
+        .into_response()
 }
 
 async fn answer<T>(answer: impl Future<Output = Option<T>>) -> Result<T, Unavailable> {
@@ -122,7 +123,7 @@ async fn explain<S: Source>(
     Query(asked): Query<Asked>,
 ) -> Result<Json<Explanation>, BadRequest> {
     let chain = chain(&source.chains(), asked.chain_id.as_deref())?;
-    let height = asked.height.ok_or_else(|| bad("height is missing".to_owned()))?;
+    let height = asked.height.ok_or_else(|| bad("the height parameter is missing".to_owned()))?;
     Ok(Json(source.explain(&chain, height, asked.round).await))
 }
 
@@ -147,7 +148,7 @@ fn chain(chains: &[ChainId], asked: Option<&str>) -> Result<ChainId, BadRequest>
     found.cloned().ok_or_else(|| {
         let names: Vec<&str> = chains.iter().map(ChainId::as_str).collect();
         match names.as_slice() {
-            [] => bad("this node has no chain".to_owned()),
+            [] => bad("this cosigner has no chains".to_owned()),
             _ => bad(format!("chain_id must be one of: {}", names.join(", "))),
         }
     })

@@ -10,8 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::inventory::Inventory;
 
 /// What brings a key to a member that has none.
-pub const GET_KEY: &str = "make a new key with `cosigner keygen`, or split a validator's key with `cosigner split-key \
-     --members cluster.toml` and run `cosigner share import` on each member";
+pub const GET_KEY: &str = "generate a new key with `cosigner keygen`, or split an existing \
+                           validator key with `cosigner split-key --members cluster.toml` and run \
+                           `cosigner share import` on each cosigner";
 
 /// The complete answer of `/status`.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -34,7 +34,8 @@ impl Refused {
         let now = Instant::now();
         let unlogged = limit.told(now).unwrap_or_default();
         if limit.line(now) == Line::Write {
-            warn!(%address, reason, also_refused_since_last = unlogged, "a caller was refused");
+            warn!(%address, reason, also_refused_since_last = unlogged,
+                "refused an incoming connection or request");
         }
     }
 }
@@ -75,7 +76,7 @@ pub(crate) async fn accept<S, H>(
                 // The receiver is gone only if the service is stopping.
                 Ok(Ok(stream)) => drop(accepted.send(Ok(stream)).await),
                 Ok(Err(reason)) => refused.log(&address, &reason),
-                Err(_) => refused.log(&address, "the handshake took too long"),
+                Err(_) => refused.log(&address, "the handshake timed out"),
             }
         });
     }

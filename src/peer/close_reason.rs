@@ -16,19 +16,19 @@ pub(super) enum CloseReason {
     Ended,
     #[error("{0}")]
     Broken(String),
-    #[error("it sent a malformed message: {0}")]
+    #[error("the peer sent a malformed message: {0}")]
     MalformedMessage(WireError),
     #[error("{0}")]
     Garbled(String),
-    #[error("it does not read what it is sent")]
+    #[error("the peer is not reading its messages")]
     NotReading,
-    #[error("a newer stream of the same member has taken over")]
+    #[error("a newer connection from the same cosigner replaced this connection")]
     Replaced,
-    #[error("it did not complete the handshake in time")]
+    #[error("the handshake timed out")]
     HandshakeTimeout,
-    #[error("closed here")]
+    #[error("the connection was closed")]
     Closed,
-    #[error("this cosigner is stopping")]
+    #[error("the connection was closed for a shutdown")]
     Stopping,
     #[error("{0}")]
     Handshake(String),

@@ -33,7 +33,8 @@ impl ConnectionLog {
             let outdated = outdated.or_else(|| Some((peer, theirs.outdated(peer, &mine)?)));
             if let Some((member, Outdated { since, remedy })) = outdated {
                 warn!(
-                    "member {member} has an earlier edition of the member list: {since}; {remedy}"
+                    "cosigner {member} has an earlier edition of the member list: {since}. To fix \
+                     this, {remedy}"
                 );
             }
         }

@@ -54,7 +54,7 @@ pub(super) enum DialError {
     Tcp { address: String, error: io::Error },
     #[error("{address}{}", not_the_member(error))]
     Tls { address: String, error: io::Error },
-    #[error("{address} did not answer within {} s", CONNECT_TIMEOUT.as_secs())]
+    #[error("{address} did not respond within {} s", CONNECT_TIMEOUT.as_secs())]
     Timeout { address: String },
 }
 
@@ -62,7 +62,7 @@ pub(super) enum DialError {
 fn not_the_member(error: &io::Error) -> String {
     let is_answer = error.get_ref().is_some_and(|inner| inner.is::<rustls::Error>());
     let text = tls::explain(error);
-    if is_answer { format!(" is not the member: {text}") } else { format!(": {text}") }
+    if is_answer { format!(" failed the TLS handshake: {text}") } else { format!(": {text}") }
 }
 
 /// Keeps a stream to every member with a higher id until the shutdown resolves, also to those that join later. Members

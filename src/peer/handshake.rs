@@ -8,22 +8,23 @@ use crate::types::{MemberId, SetupHash};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum HandshakeError {
     #[error(
-        "member {old} is out of date: it speaks protocol {old_protocol}, member {new} speaks {new_protocol}; \
-         update the software of member {old}"
+        "cosigner {old} is out of date: it speaks protocol {old_protocol}, but cosigner {new} \
+         speaks protocol {new_protocol}. Upgrade cosigner {old}"
     )]
     Protocol { old: MemberId, old_protocol: u32, new: MemberId, new_protocol: u32 },
     #[error(
-        "member {old} is out of date: it has edition {old_serial} of the member list, member {new} has \
-         {new_serial} with other members or certificates; copy the newer cluster.toml to member {old}"
+        "cosigner {old} is out of date: it has membership version {old_serial}, but cosigner {new} \
+         has version {new_serial} with different members or certificates. Copy the newer \
+         cluster.toml to cosigner {old}"
     )]
     Members { old: MemberId, old_serial: u64, new: MemberId, new_serial: u64 },
     #[error(
-        "members {low} and {high} come from different splits: both have edition {serial} of the member \
-         list, but its hash is {low_hash} at member {low} and {high_hash} at member {high}; \
-         give both the cluster.toml of one split"
+        "cosigners {low} and {high} come from different key splits. Both have membership version \
+         {serial}, but the member list's hash is {low_hash} on cosigner {low} and {high_hash} on \
+         cosigner {high}. Use the cluster.toml from the same split on both"
     )]
     Splits { serial: u64, low: MemberId, low_hash: SetupHash, high: MemberId, high_hash: SetupHash },
-    #[error("the hello of member {peer} is malformed: {error}")]
+    #[error("cosigner {peer} sent a malformed handshake: {error}")]
     Malformed { peer: MemberId, error: WireError },
 }
 
@@ -102,13 +103,15 @@ mod tests {
     fn both_ends_name_the_same_side_as_out_of_date() {
         let [one, two] = both(&hello(1, 3, 7), &hello(2, 3, 7)).map(Result::unwrap_err);
         assert_eq!(one, two);
-        assert!(one.to_string().starts_with("member 1 is out of date: it speaks protocol 1"));
+        assert!(one.to_string().starts_with("cosigner 1 is out of date: it speaks protocol 1"));
         let [one, two] = both(&hello(1, 4, 7), &hello(1, 3, 8)).map(Result::unwrap_err);
         assert_eq!(one, two);
-        assert!(one.to_string().starts_with("member 2 is out of date: it has edition 3"));
+        assert!(
+            one.to_string().starts_with("cosigner 2 is out of date: it has membership version 3")
+        );
         let [one, two] = both(&hello(1, 3, 7), &hello(1, 3, 8)).map(Result::unwrap_err);
         assert_eq!(one, two);
-        assert!(one.to_string().contains("come from different splits"));
+        assert!(one.to_string().contains("come from different key splits"));
     }
 
     #[test]

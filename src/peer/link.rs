@@ -80,13 +80,13 @@ pub type EventSink = mpsc::UnboundedSender<Event>;
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LinkError {
     /// The link has ended; its `Down` was sent.
-    #[error("the link to member {0} is closed")]
+    #[error("the connection to cosigner {0} is closed")]
     Closed(MemberId),
     /// The member does not read, so its link was closed.
-    #[error("member {0} does not read what it is sent; the link was closed")]
+    #[error("cosigner {0} is not reading its messages, so the connection was closed")]
     Full(MemberId),
     /// The message exceeds a limit. The link stays up.
-    #[error("a message to member {peer} was not sent: {error}")]
+    #[error("cannot send a message to cosigner {peer}: {error}")]
     Unsendable { peer: MemberId, error: WireError },
 }
 

@@ -49,21 +49,21 @@ type Clients = BTreeMap<MemberId, (Member, PeerClient<Channel>)>;
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RaftCallError {
-    #[error("member {0} is not another member of the list")]
+    #[error("the member list has no other cosigner with ID {0}")]
     UnknownMember(MemberId),
-    #[error("member {to} did not answer a raft call within {} ms", deadline.as_millis())]
+    #[error("cosigner {to} did not respond within {} ms", deadline.as_millis())]
     Deadline { to: MemberId, deadline: Duration },
-    #[error("a raft message of {bytes} bytes is more than {MAX_RAFT_BYTES}")]
+    #[error("the message has {bytes} bytes, but the limit is {MAX_RAFT_BYTES}")]
     TooLong { bytes: usize },
-    #[error("member {to} runs a release that does not know this call")]
+    #[error("cosigner {to} is running an older release that does not support this request")]
     UnknownCall { to: MemberId },
     /// The member refused the call because of its limits.
-    #[error("member {to} refused a raft call: {reason}")]
+    #[error("cosigner {to} refused the request: {reason}")]
     Refused { to: MemberId, reason: String },
     /// The member has another member list or protocol.
-    #[error("member {to} refused a raft call: {reason}")]
+    #[error("cosigner {to} refused the request: {reason}")]
     OtherList { to: MemberId, reason: String },
-    #[error("member {to} cannot be reached: {reason}")]
+    #[error("cosigner {to} cannot be reached: {reason}")]
     Unreachable { to: MemberId, reason: String },
 }
 

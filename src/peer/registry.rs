@@ -71,8 +71,9 @@ impl Registry {
         {
             caller.moved = Some(Instant::now());
             warn!(
-                "member {member} connects from {from} now, and did from {before}: if it was not moved, a copy of its home \
-                 runs at one of them; stop that one for good"
+                "cosigner {member} is now connecting from {from}, previously from {before}. If you \
+                 did not move it, a copy of its home directory is running at one of these \
+                 addresses. Stop that copy permanently"
             );
         }
         let open = &mut caller.by_certificate.entry(stream.caller.certificate).or_default().open;

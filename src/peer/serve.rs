@@ -37,7 +37,7 @@ const LAST_STATUS: Duration = Duration::from_secs(1);
 pub enum ServeError {
     #[error(transparent)]
     Setup(#[from] SetupError),
-    #[error("the service for other cosigners ended: {0}")]
+    #[error("the listener for other cosigners stopped: {0}")]
     Transport(#[from] tonic::transport::Error),
 }
 
@@ -64,7 +64,7 @@ pub async fn serve<H: RaftHandler>(
             stream.inspect(|it| registry.connected(it)).map_err(|error| tls::explain(&error))
         })
     };
-    let on_error = "cannot accept the connection of another cosigner";
+    let on_error = "cannot accept a connection from another cosigner";
     let accepting = accept(listener, on_error, Arc::new(Refused::new()), accepted, begin);
     let service = PeerService { setup: setup.clone(), events, raft, registry: registry.clone() };
     let service = PeerServer::new(service)
@@ -115,8 +115,10 @@ impl<H: RaftHandler> Peer for PeerService<H> {
         let caller = caller(&request)?;
         let me = self.setup.me;
         if caller.member > me {
-            let text =
-                format!("member {me} dials member {}, not the other way round", caller.member);
+            let text = format!(
+                "cosigner {me} must dial cosigner {}, not the other way round",
+                caller.member
+            );
             return Err(Status::failed_precondition(text));
         }
         let wait = match self.registry.admit(caller.member, caller.certificate) {
@@ -127,12 +129,12 @@ impl<H: RaftHandler> Peer for PeerService<H> {
                     // The next link notices a dropped receiver.
                     let _ = self.events.send(Event::Fault { peer, kind });
                 }
-                return Err(Status::resource_exhausted("too many new streams in a short time"));
+                return Err(Status::resource_exhausted("too many reconnections in a short time"));
             }
         };
         let (link, outgoing, stopped) = link::new(caller.member, self.events.clone());
         if link.send_hello(&self.setup.present_hello()).is_err() {
-            return Err(Status::internal("cannot send the hello"));
+            return Err(Status::internal("cannot send the handshake"));
         }
         let (setup, registry) = (self.setup.clone(), self.registry.clone());
         let inbound = request.into_inner();
@@ -172,7 +174,8 @@ impl<H> PeerService<H> {
             return Ok((caller.member, call.payload));
         }
         let text = format!(
-            "members {} and {} have different member lists or protocols; the log of either says which is out of date",
+            "cosigners {} and {} have different member lists or protocol versions. Check either \
+             cosigner's log to see which is out of date",
             caller.member, self.setup.me
         );
         Err(Status::failed_precondition(text))
@@ -181,7 +184,9 @@ impl<H> PeerService<H> {
 
 fn caller<T>(request: &Request<T>) -> Result<Caller, Status> {
     let caller = request.extensions().get::<Caller>();
-    caller.cloned().ok_or_else(|| Status::unauthenticated("the connection belongs to no member"))
+    caller.cloned().ok_or_else(|| {
+        Status::unauthenticated("the connection is not from a cosigner in the member list")
+    })
 }
 
 /// Runs one stream of one member, from the handshake to its end.

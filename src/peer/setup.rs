@@ -41,16 +41,16 @@ pub struct Setup {
 /// Why this member cannot connect to the others at all.
 #[derive(Debug, thiserror::Error)]
 pub enum SetupError {
-    #[error("member {0} is not in the member list")]
+    #[error("cosigner {0} is not in the member list")]
     NoSuchMember(MemberId),
     #[error(
-        "the identity of this cosigner has the certificate {found}, but the member list gives member {me} \
-         the certificate {expected}; the identity and cluster.toml are of different members or splits"
+        "this cosigner's certificate is {found}, but the member list has {expected} for cosigner \
+         {me}. Its identity and cluster.toml belong to different cosigners or different key splits"
     )]
     OtherIdentity { me: MemberId, expected: CertificatePin, found: CertificatePin },
-    #[error("the hello was made from another member list than the one in use")]
+    #[error("the handshake was built from a different member list than the active one")]
     OtherHandshake,
-    #[error("the identity cannot be used for TLS: {0}")]
+    #[error("this cosigner's certificate and key cannot be used for TLS: {0}")]
     Tls(#[from] rustls::Error),
 }
 
@@ -91,7 +91,9 @@ impl Setup {
     /// it had before the renewal is refused from now on.
     pub(super) fn greeted(&self, member: MemberId, certificate: CertificatePin) {
         if self.certificates.send_if_modified(|known| known.used(member, certificate)) {
-            info!(%member, %certificate, "the member uses its new certificate; its former one is refused from now on");
+            info!(%member, %certificate,
+                "peer is using its new certificate. Its previous certificate is no longer \
+                 accepted");
         }
     }
 

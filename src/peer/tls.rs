@@ -33,7 +33,10 @@ pub(super) const FORMER_CERTIFICATE: AlertDescription = AlertDescription::Handsh
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum PinError {
-    #[error("it shows the certificate {found}, expected is {expected}; {}", remedy(*member, *owner, *found))]
+    #[error(
+        "the peer presented certificate {found}, expected {expected}. {}",
+        remedy(*member, *owner, *found)
+    )]
     OtherServer {
         member: MemberId,
         expected: CertificatePin,
@@ -41,26 +44,32 @@ pub(super) enum PinError {
         owner: Option<MemberId>,
     },
     #[error(
-        "the caller's certificate {0} is not another member's; if a machine joins or a certificate is renewed, approve that, or run `cosigner certificate accept` here"
+        "the peer's certificate {0} does not belong to another cosigner in this cluster. If a \
+         cosigner is joining or rotating its certificate, run `cosigner approve` on this cosigner. \
+         For a rotation without a pending proposal, use `cosigner certificate accept`"
     )]
     UnknownPeer(CertificatePin),
     /// A renewed member has another certificate now.
     #[error(
-        "{found} is the former certificate of member {member}, which was renewed: an older copy of its home runs there, \
-         or somebody else has its former key"
+        "{found} is the former certificate of member {member} and has been rotated. Either the \
+         peer is running from an old copy of that home directory, or someone else has the old \
+         certificate's key"
     )]
     Former { member: MemberId, found: CertificatePin },
     /// More than one certificate was sent. A pinned one needs no issuers.
-    #[error("it sends a chain of certificates; expected a single one")]
+    #[error("the peer sent a certificate chain instead of a single certificate")]
     Chain,
 }
 
 fn remedy(member: MemberId, owner: Option<MemberId>, found: CertificatePin) -> String {
     match owner {
-        Some(owner) => format!("that is member {owner}: correct the address of member {member}"),
+        Some(owner) => format!(
+            "That certificate belongs to cosigner {owner}. Correct the address of cosigner {member}"
+        ),
         None => format!(
-            "if `cosigner certificate show` prints it at member {member}, that one was renewed: run \
-             `cosigner certificate accept {member} {found}` here"
+            "Run `cosigner certificate show` on cosigner {member}. If it prints the presented \
+             fingerprint, the certificate was rotated. In that case, run `cosigner certificate \
+             accept {member} {found}` on this cosigner"
         ),
     }
 }
@@ -293,7 +302,7 @@ const GONE: [&str; 4] =
 pub(super) fn in_words(text: String) -> String {
     let small = text.to_ascii_lowercase();
     match GONE.iter().any(|gone| small.contains(gone)) {
-        true => "it went away: stopped, killed or cut off".to_owned(),
+        true => "connection lost (the peer stopped, was killed or became unreachable)".to_owned(),
         false => text,
     }
 }
@@ -332,8 +341,9 @@ pub(super) fn explain(error: &io::Error) -> String {
             why.0.to_string()
         }
         Some(Error::AlertReceived(alert)) => format!(
-            "it refused our certificate or handshake ({alert:?}); check that its member list has our certificate, and after a renewal \
-             that `cosigner certificate accept` was run there"
+            "the peer rejected this cosigner's certificate or handshake (fatal alert {alert:?}). \
+             Check that the peer's member list has this cosigner's certificate. If the peer missed \
+             a certificate rotation, run `cosigner certificate accept` on the peer"
         ),
         Some(other) => other.to_string(),
         None => in_words(error.to_string()),

@@ -56,7 +56,7 @@ const MAX_REASON_BYTES: usize = 1024;
 pub enum WireError {
     #[error("{0} is missing")]
     Missing(&'static str),
-    #[error("{field} has {found} bytes, not {expected}")]
+    #[error("{field} has {found} bytes, expected {expected}")]
     Length {
         field: &'static str,
         /// The length that it must have, in bytes.
@@ -64,23 +64,23 @@ pub enum WireError {
         found: usize,
     },
     /// A list or text is longer than an honest member sends.
-    #[error("{field} has {found} entries or bytes, at most {limit} are allowed")]
+    #[error("{field} has {found} entries or bytes, but the limit is {limit}")]
     TooMany { field: &'static str, limit: usize, found: usize },
     #[error("{0} is empty")]
     Empty(&'static str),
-    #[error("{field} names {id} twice")]
+    #[error("{field} contains {id} twice")]
     Duplicate { field: &'static str, id: u32 },
     #[error("{field} has the unknown value {value}")]
     UnknownValue { field: &'static str, value: i32 },
     /// A text with control characters would garble logs.
-    #[error("{0} holds a control character")]
+    #[error("{0} contains a control character")]
     ControlCharacter(&'static str),
     /// The first message is no hello, or a later one is.
-    #[error("hello must be the first message of a stream and only the first")]
+    #[error("the handshake must be sent exactly once, as the first message of a stream")]
     Hello,
-    #[error("the message is not protobuf")]
+    #[error("the message is not valid protobuf")]
     NotProtobuf,
-    #[error("the message has {found} bytes, at most {MAX_MESSAGE_BYTES} are allowed")]
+    #[error("the message has {found} bytes, but the limit is {MAX_MESSAGE_BYTES}")]
     TooLong {
         /// Encoded length in bytes.
         found: usize,
@@ -91,11 +91,11 @@ pub enum WireError {
     Hrs(#[from] HrsError),
     #[error(transparent)]
     Member(#[from] MemberIdError),
-    #[error("the incarnation is of member {0}, which is not in the member list")]
+    #[error("the incarnation belongs to cosigner {0}, which is not in the member list")]
     UnknownPeer(MemberId),
     #[error(transparent)]
     SignedIncarnation(#[from] SignedIncarnationError),
-    #[error("member {peer} asks for the state recovery of member {found}, not for its own")]
+    #[error("cosigner {peer} requested state recovery for cosigner {found} instead of itself")]
     OtherMember {
         /// The member that asks, known by its certificate.
         peer: MemberId,

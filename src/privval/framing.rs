@@ -21,16 +21,16 @@ const MAX_PREFIX_BYTES: usize = 10;
 #[derive(Debug, thiserror::Error)]
 pub enum FramingError {
     /// The transport failed.
-    #[error("reading from the validator: {0}")]
+    #[error("cannot read from the node: {0}")]
     Io(#[from] io::Error),
     /// The stream ended within a message.
-    #[error("the validator closed the connection within a message, after {received} bytes of it")]
+    #[error("the node closed the connection {received} bytes into a message")]
     Truncated {
         /// Bytes of the message that had come, prefix included.
         received: usize,
     },
     /// The announced length is above the limit.
-    #[error("a message of {announced} bytes was announced, at most {limit} are read")]
+    #[error("the node announced a message of {announced} bytes, but the limit is {limit}")]
     TooLong {
         /// Announced length in bytes.
         announced: u64,
@@ -38,7 +38,7 @@ pub enum FramingError {
         limit: usize,
     },
     /// The length does not fit 64 bits.
-    #[error("the length of a message has more than 64 bits")]
+    #[error("the length prefix of a message exceeds 64 bits")]
     Length,
 }
 

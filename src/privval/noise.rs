@@ -38,41 +38,43 @@ pub enum NoiseError {
     #[error("noise handshake: {0}")]
     Io(#[from] io::Error),
     /// The system gives no random bytes.
-    #[error("no random bytes for an ephemeral key: {0}")]
+    #[error("cannot get random bytes for an ephemeral key: {0}")]
     Random(getrandom::Error),
     /// Our side of the handshake, whose inputs are constants and fresh keys: this does not happen.
-    #[error("the noise handshake cannot be done here: {0}")]
+    #[error("the noise handshake failed locally: {0}")]
     Engine(snow::Error),
     /// Not even two keys and a tag.
     #[error("the peer's message has {0} bytes, which is too short for a noise handshake")]
     TooShort(usize),
     /// More than any libp2p sends.
     #[error(
-        "the peer's message says that it has {0} bytes, which is too long for a noise handshake: \
-         perhaps that port is no noise:// listener (CometBFT from v0.40, priv_validator_laddr = \"noise://…\")"
+        "the peer announced a message of {0} bytes, which is too long for a noise handshake. Check \
+         that the port is a noise:// listener (CometBFT v0.40 or later, with priv_validator_laddr \
+         = \"noise://…\")"
     )]
     TooLong(usize),
     /// The key exchange would have a result known to everyone.
     #[error("the peer's {0} key is of low order")]
     LowOrderKey(&'static str),
     /// Changed on the way, or made by something that speaks otherwise.
-    #[error("the peer's message is not sealed with the keys of this handshake")]
+    #[error("the peer's handshake message failed authentication")]
     Authentication,
     /// No protobuf.
-    #[error("what the peer says of its identity does not decode: {0}")]
+    #[error("cannot decode the peer's identity: {0}")]
     Payload(prost::DecodeError),
     /// Nothing to compare with the pinned id.
-    #[error("the peer does not say and prove who it is")]
+    #[error("the peer did not send a signed identity")]
     NoIdentity,
     /// An identity that nobody can have, or of another kind.
     #[error("the peer's identity cannot be used: {0}")]
     IdentityKey(PeerIdError),
     /// The peer does not hold the identity key, or somebody sits in between.
-    #[error("the peer's signature of its noise key is wrong")]
+    #[error("the peer's signature of its noise key is invalid")]
     Signature,
     /// Somebody else.
     #[error(
-        "the peer is {found}, but its address pins {pinned}: compare with `cometbft show-node-id --libp2p` there"
+        "the peer is {found}, but its address pins {pinned}. Check the peer ID with \
+         `cometbft show-node-id --libp2p` on the node"
     )]
     OtherPeer {
         /// In the address.

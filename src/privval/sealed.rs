@@ -14,19 +14,19 @@ const FRAMES_A_TURN: u32 = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// Changed, lost or repeated on the way, or sealed with another key.
-    #[error("a frame is not what the peer sealed at this place of the stream")]
+    #[error("a frame failed authentication (it was altered or is out of order)")]
     Authentication,
     /// The length within a frame of SecretConnection is above 1024 bytes.
-    #[error("a frame says that it holds {0} bytes, at most 1024 fit")]
+    #[error("a frame declares {0} bytes of data, but the limit is 1024")]
     ChunkLength(u32),
     /// There is not even a tag in a frame of noise.
-    #[error("a frame says that it has {0} bytes, its tag alone has 16")]
+    #[error("a frame declares {0} bytes, which is less than its 16-byte tag")]
     TooShort(u16),
     /// 2^64 − 1 frames were sent.
-    #[error("the connection has no nonce left")]
+    #[error("the connection has run out of nonces")]
     NonceExhausted,
     /// A frame was refused before; what comes after it cannot be trusted.
-    #[error("the connection was given up after a refused frame")]
+    #[error("the connection is unusable after an invalid frame")]
     GivenUp,
 }
 
@@ -107,7 +107,10 @@ impl<R: AsyncRead + Unpin, F: Open> SealedReader<R, F> {
             let available = ready!(Pin::new(&mut self.io).poll_fill_buf(context))?;
             if available.is_empty() {
                 let clean = self.sealed.is_empty();
-                let cut_off = io::Error::new(io::ErrorKind::UnexpectedEof, "cut off in a frame");
+                let cut_off = io::Error::new(
+                    io::ErrorKind::UnexpectedEof,
+                    "the connection ended in the middle of a frame",
+                );
                 return Poll::Ready(if clean { Ok(false) } else { Err(cut_off) });
             }
             let part = available.get(..wanted).unwrap_or(available);

@@ -49,28 +49,31 @@ pub enum SecretConnectionError {
     #[error("SecretConnection handshake: {0}")]
     Io(#[from] io::Error),
     /// The system gives no random bytes.
-    #[error("no random bytes for an ephemeral key: {0}")]
+    #[error("cannot get random bytes for an ephemeral key: {0}")]
     Random(getrandom::Error),
     /// The first message is none: perhaps no CometBFT listens there.
     #[error("the peer's first message begins with {0:02x?}, which no SecretConnection does")]
     EphemeralKey([u8; 3]),
     /// The peer has begun its first message and does not end it.
-    #[error("the peer began its ephemeral key and did not end it within {} s", EPHEMERAL_REST.as_secs())]
+    #[error(
+        "the peer did not finish sending its ephemeral key within {} s",
+        EPHEMERAL_REST.as_secs()
+    )]
     EphemeralTimeout,
     /// The key exchange would have a result known to everyone.
     #[error("the peer's ephemeral key is of low order")]
     LowOrderKey,
     /// Key derivation failed; its lengths are constants, so this does not happen.
-    #[error("the keys of the connection cannot be derived")]
+    #[error("cannot derive the connection's keys")]
     KeyDerivation,
     /// Not an Ed25519 key with a signature.
-    #[error("the peer does not identify itself with an ed25519 key and signature")]
+    #[error("the peer did not identify itself with an ed25519 key and signature")]
     Identity,
     /// A key for which anybody can sign, or which is written in two ways.
     #[error("the peer's identity key is not a canonical point of large order")]
     IdentityKey,
     /// The peer does not hold the identity key, or somebody sits in between.
-    #[error("the peer's signature of the challenge is wrong")]
+    #[error("the peer's signature of the challenge is invalid")]
     Signature,
 }
 

@@ -29,35 +29,37 @@ pub struct Certificates {
 /// Why a certificate is not accepted as a member's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    #[error("there is no member {0}")]
+    #[error("cosigner {0} is not in the member list")]
     NoSuchMember(MemberId),
     /// One certificate for two members: one of them could speak for the other.
     #[error(
-        "{certificate} is, or was, the certificate of member {owner}; if it was accepted for that one by mistake, run \
-         `cosigner certificate cancel {owner}`"
+        "{certificate} is or was the certificate of cosigner {owner}. If it was accepted for \
+         cosigner {owner} by mistake, run `cosigner certificate cancel {owner}`"
     )]
     OfAnother { certificate: CertificatePin, owner: MemberId },
     /// The member had it before: somebody else may have its key.
     #[error(
-        "{certificate} was replaced at member {member}, and a replaced certificate is not accepted again"
+        "{certificate} is a previous certificate of cosigner {member}. A replaced certificate \
+         cannot be accepted again"
     )]
     Former { member: MemberId, certificate: CertificatePin },
     #[error(
-        "{certificate} was the certificate of member {member}, which has left, and is not accepted again; a machine that comes \
-         back needs a new identity: run `cosigner member new` there, in an empty home"
+        "{certificate} belonged to cosigner {member}, which has left the cluster, and cannot be \
+         accepted again. To rejoin, the machine needs a new identity in an empty home directory. \
+         See docs/membership.md"
     )]
     HasLeft { certificate: CertificatePin, member: MemberId },
     /// A renewal that is not finished.
     #[error(
-        "member {member} was to use {next}, and has not done so; finish that renewal, or run \
-         `cosigner certificate cancel {member}` first"
+        "cosigner {member} has an unfinished certificate rotation to {next}. Finish the rotation, \
+         or run `cosigner certificate cancel {member}` first"
     )]
     Unfinished {
         member: MemberId,
         /// What is accepted besides its present certificate.
         next: CertificatePin,
     },
-    #[error("member {0} never had the certificate that cluster.toml has for it")]
+    #[error("cosigner {0} never had the certificate that cluster.toml lists for it")]
     OtherCluster(MemberId),
 }
 

@@ -26,9 +26,9 @@ pub struct Identity {
 
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    #[error("a new identity could not be made: {0}")]
+    #[error("cannot generate a new identity: {0}")]
     Generate(#[from] rcgen::Error),
-    #[error("the saved identity is damaged; restore it from a backup of the `keys` directory")]
+    #[error("the saved identity is damaged. Restore it from a backup of the `keys` directory")]
     Damaged,
     #[error("the identity cannot be used for TLS: {0}")]
     Unusable(#[from] rustls::Error),

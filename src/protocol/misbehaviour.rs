@@ -106,13 +106,13 @@ impl fmt::Display for Misbehaviour {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::WrongShare => "it sent a share that does not verify",
-            Self::WrongApproval => "it sent an invalid grant",
+            Self::WrongApproval => "it sent an invalid approval",
             Self::WrongSignature => "it forwarded a signature that does not verify",
-            Self::UnaskedAnswer => "it sent an answer that was never asked for",
-            Self::Late => "it was slow, and others were asked in its place",
-            Self::Refusal => "it refused what others signed",
+            Self::UnaskedAnswer => "it sent an unsolicited answer",
+            Self::Late => "it was slow, so other cosigners were asked instead",
+            Self::Refusal => "it refused a request that other cosigners signed",
             Self::BadCommitment => "it sent an invalid nonce commitment",
-            Self::ReplayedCommitment => "it sent a nonce commitment again",
+            Self::ReplayedCommitment => "it reused a nonce commitment",
             Self::TooManyCommitments => "it sent more nonce commitments than it was asked for",
             Self::UnknownNonce => {
                 "it requested a share with a nonce that is unknown or already used"
@@ -121,10 +121,10 @@ impl fmt::Display for Misbehaviour {
             Self::HeightJump => "it requested a signature for a height that is too far ahead",
             Self::ForbiddenBytes => "it requested a signature over bytes that are forbidden here",
             Self::WrongRecoveryAnswer => "it sent an implausible answer to a state recovery",
-            Self::TooMuch => "it sent more requests at a time than one member may have open",
+            Self::TooMuch => "it exceeded the limit on concurrent requests",
             Self::MalformedMessage => "it sent a malformed message",
-            Self::ForgedIncarnation => "it sent an incarnation that its member has not signed",
-            Self::NotReading => "it does not read what it is sent",
+            Self::ForgedIncarnation => "it sent an incarnation without a valid signature",
+            Self::NotReading => "it is not reading the messages sent to it",
             Self::Reconnects => "it keeps reconnecting",
         })
     }

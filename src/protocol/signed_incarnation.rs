@@ -32,9 +32,10 @@ pub struct UncheckedIncarnation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignedIncarnationError {
     #[error(
-        "the incarnation of member {member} is signed under the certificate {found}, which is none of that member; it has \
-         {expected}. If its machine was replaced, take the certificate of member {member} from `cosigner certificate show` on another \
-         member, and run `cosigner certificate accept {member}` with it"
+        "the incarnation of cosigner {member} is signed with the unknown certificate {found} \
+         (expected {expected}). If its machine was replaced, get the fingerprint of cosigner \
+         {member} from `cosigner certificate show` on another cosigner, then run \
+         `cosigner certificate accept {member} CERTIFICATE`"
     )]
     OtherCertificate {
         member: MemberId,
@@ -42,7 +43,7 @@ pub enum SignedIncarnationError {
         expected: CertificatePin,
         found: CertificatePin,
     },
-    #[error("the incarnation of member {member} is not signed by that member")]
+    #[error("the incarnation of cosigner {member} is not signed by that cosigner")]
     NotSigned { member: MemberId },
 }
 

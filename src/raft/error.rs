@@ -9,16 +9,19 @@ use crate::types::MemberId;
 /// Why Raft did not start, or refused a request. No signature depends on it.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum RaftError {
-    #[error("the state has no Raft birth number: it was not made by `cosigner`, or it is damaged")]
+    #[error(
+        "the Raft state has no generation number. It is damaged, or was not created by `cosigner`"
+    )]
     NoState,
-    #[error("the state has been prepared for Raft already, with birth number {raft_generation}")]
+    #[error("the Raft state is already initialized, with generation {raft_generation}")]
     StateExists { raft_generation: u64 },
-    #[error("member {me} is not in the member list")]
+    #[error("cosigner {me} is not in the member list")]
     NotAMember { me: MemberId },
     /// With such settings elections would never end, or never begin.
     #[error(
-        "Raft needs heartbeat < shortest election timeout < longest, in whole milliseconds, and at \
-         least 1 entry between snapshots; these are {:?}, {:?}, {:?} and {}",
+        "invalid Raft timing (heartbeat {:?}, election timeout {:?} to {:?}, snapshot every {} \
+         entries). Raft requires heartbeat < minimum election timeout < maximum election timeout, \
+         in whole milliseconds, and at least 1 entry between snapshots",
         .0.heartbeat, .0.election_min, .0.election_max, .0.snapshot_after
     )]
     Timing(Timing),
@@ -29,13 +32,17 @@ pub enum RaftError {
     /// All members would ignore the entry.
     #[error(transparent)]
     Entry(#[from] SettledError),
-    #[error("this member does not lead{}", leader.map_or_else(String::new, |leader| format!(", member {leader} does")))]
+    #[error(
+        "this cosigner is not the leader{}",
+        leader.map_or_else(String::new, |leader| format!(" (the leader is cosigner {leader})"))
+    )]
     NotLeader { leader: Option<MemberId> },
     /// No majority stored the entry in time. It may still be stored later.
-    #[error("no majority stored the entry within {waited:?}")]
+    #[error("the Raft entry did not reach a majority within {waited:?}")]
     Deadline { waited: Duration },
     #[error(
-        "member {member} votes with birth number {known} already, {raft_generation} is an earlier one"
+        "cosigner {member} is already voting with Raft generation {known}, which is newer than \
+         {raft_generation}"
     )]
     OldGeneration {
         member: MemberId,
@@ -43,30 +50,38 @@ pub enum RaftError {
         /// The generation in which it votes.
         known: u64,
     },
-    #[error("Raft's voters cannot be changed now: {0}; try again")]
+    #[error("cannot change the Raft voters right now: {0}. Try again")]
     Membership(String),
-    #[error("there is no member {member} that could lead; these vote: {voters}")]
+    #[error(
+        "cosigner {member} cannot become the leader because it is not a Raft voter (voters: \
+         {voters})"
+    )]
     NotAVoter {
         member: MemberId,
         /// The voters, separated by commas.
         voters: String,
     },
-    #[error("no member can take over, so this one stays the leader: {reasons}")]
+    #[error("no other cosigner can take over, so this cosigner remains the leader: {reasons}")]
     NoSuccessor { reasons: String },
     #[error(
-        "member {member} cannot take over yet, so this one stays the leader: {entries} entries of the log are missing there"
+        "cosigner {member} is {entries} Raft log entries behind and cannot take over yet, so this \
+         cosigner remains the leader"
     )]
     Behind {
         member: MemberId,
         /// How many entries it did not receive in time.
         entries: u64,
     },
-    #[error("this member is already giving up leadership: check in a moment which one leads")]
+    #[error(
+        "this cosigner is already transferring leadership. Run `cosigner status` in a moment to \
+         see the new leader"
+    )]
     SteppingDown,
     #[error(
-        "no other member has taken over within {waited:?}: check which one leads now, and try again"
+        "no other cosigner took over within {waited:?}. Check the current leader with `cosigner \
+         status`, then try again"
     )]
     NotSucceeded { waited: Duration },
-    #[error("Raft has stopped at this member: {0}")]
+    #[error("Raft has stopped on this cosigner: {0}")]
     Stopped(String),
 }

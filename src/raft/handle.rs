@@ -102,25 +102,27 @@ impl Raft {
     async fn answer(&self, from: MemberId, Message { to, request }: Message) -> RaftReply {
         if request.sender() != Some(from) {
             return RaftReply::Refused(format!(
-                "member {from} sent a message in the name of another one"
+                "cosigner {from} sent a message that claims a different sender"
             ));
         }
         let me = self.shared.id.number();
         if to != me {
             return RaftReply::Refused(format!(
-                "the message is for Raft id {to:#x}, this is {me:#x}"
+                "the message is for Raft ID {to:#x}, but the receiver is {me:#x}"
             ));
         }
         let (asked, term) = (request.term(), self.status().term);
         if asked.saturating_sub(term) > MAX_TERM_JUMP {
-            return RaftReply::Refused(format!("term {asked} is far above {term}"));
+            return RaftReply::Refused(format!(
+                "term {asked} is too far ahead of the current term {term}"
+            ));
         }
         let core = &self.shared.core;
         let metrics = core.metrics().borrow().clone();
         // Do not check the entries of a former leader: openraft answers it with the current vote.
         let applied = metrics.last_applied.filter(|_| *request.vote() >= metrics.vote);
         if let Some(fault) = validate::fault(&request, applied) {
-            return RaftReply::Refused(format!("member {from} sends {fault}"));
+            return RaftReply::Refused(format!("cosigner {from} sent {fault}"));
         }
         match request {
             Request::Append(rpc) => reply(core.append_entries(rpc).await, RaftReply::Append),
@@ -132,9 +134,10 @@ impl Raft {
             Request::Stand(vote) if vote.is_committed() && vote == metrics.vote => {
                 reply(core.trigger().elect().await, |()| RaftReply::Stands)
             }
-            Request::Stand(vote) => {
-                RaftReply::Refused(format!("{vote} does not lead here, {} does", metrics.vote))
-            }
+            Request::Stand(vote) => RaftReply::Refused(format!(
+                "the request is from {vote}, but the receiver's current leader is {}",
+                metrics.vote
+            )),
         }
     }
 

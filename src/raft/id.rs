@@ -21,10 +21,10 @@ pub struct RaftId {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RaftIdError {
     /// Generations begin at 1, and leave 8 bits for the member.
-    #[error("birth number {0} is not within 1 to 2^56 - 1")]
+    #[error("Raft generation {0} is out of range (1 to 2^56 - 1)")]
     Generation(u64),
     /// The low 8 bits are no valid member id.
-    #[error("Raft id {id} names no member: {source}")]
+    #[error("Raft ID {id} does not contain a valid member ID: {source}")]
     Member { id: u64, source: MemberIdError },
 }
 

@@ -116,7 +116,7 @@ pub(super) fn follow(mut metrics: watch::Receiver<Metrics>) -> watch::Receiver<L
                 // The metrics ended without an error, so openraft's task has panicked.
                 now.leader = None;
                 now.role = Role::Learner;
-                now.failed = Some("Raft's task has died".to_owned());
+                now.failed = Some("the Raft task crashed".to_owned());
             }
             sender.send_if_modified(|before| {
                 let changed = *before != now;

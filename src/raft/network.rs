@@ -32,9 +32,9 @@ pub trait Transport: Clone + Send + Sync + 'static {
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TransportError {
-    #[error("member {to} is unreachable: {reason}")]
+    #[error("cosigner {to} is unreachable: {reason}")]
     Unreachable { to: MemberId, reason: String },
-    #[error("member {to} did not answer within {deadline:?}")]
+    #[error("cosigner {to} did not respond within {deadline:?}")]
     Deadline { to: MemberId, deadline: Duration },
 }
 
@@ -69,11 +69,13 @@ pub(super) enum CallError {
     Transport(#[from] TransportError),
     #[error(transparent)]
     Id(#[from] RaftIdError),
-    #[error("member {to} refused the Raft message: {reason}")]
+    #[error("cosigner {to} refused the Raft message: {reason}")]
     Refused { to: MemberId, reason: String },
-    #[error("member {to} answered with term {term}, far above term {asked} of the request")]
+    #[error(
+        "cosigner {to} responded with term {term}, too far ahead of the request's term {asked}"
+    )]
     TermJump { to: MemberId, term: u64, asked: u64 },
-    #[error("member {to} sent an answer that does not match the request")]
+    #[error("cosigner {to} sent a response that does not match the request")]
     OtherAnswer { to: MemberId },
 }
 

@@ -26,18 +26,18 @@ pub struct Settled {
 /// Why an entry is not accepted in the log.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettledError {
-    #[error("sign bytes of {bytes} bytes are not replicated; at most {MAX_SIGN_BYTES} are")]
+    #[error("the sign bytes are too long to replicate ({bytes} bytes, limit {MAX_SIGN_BYTES})")]
     SignBytesTooLong {
         /// Their length.
         bytes: usize,
     },
-    #[error("a signature of {bytes} bytes is not replicated; at most {MAX_SIGNATURE_BYTES} are")]
+    #[error("the signature is too long to replicate ({bytes} bytes, limit {MAX_SIGNATURE_BYTES})")]
     SignatureTooLong { bytes: usize },
-    #[error("the signatures of an entry have {bytes} bytes, more than fit into a record")]
+    #[error("the signatures in a Raft entry are too large to store ({bytes} bytes)")]
     EntryTooLong { bytes: usize },
     #[error("not the sign bytes of a vote or proposal: {0}")]
     SignBytes(#[from] CanonicalError),
-    #[error("sign bytes of chain {found} in an entry for chain {expected}")]
+    #[error("a Raft entry for chain {expected} contains sign bytes for chain {found}")]
     Chain { expected: ChainId, found: ChainId },
     #[error(transparent)]
     ChainId(#[from] ChainIdError),

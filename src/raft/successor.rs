@@ -82,6 +82,9 @@ mod tests {
         let metrics = metrics([Some(9); 3]);
         assert_eq!(candidates(&metrics, Some(id(3).member())).unwrap(), [id(3)]);
         let refused = candidates(&metrics, Some(id(5).member())).unwrap_err().to_string();
-        assert!(refused.contains("no member 5") && refused.contains("1, 2, 3, 4"), "{refused}");
+        assert!(
+            refused.contains("cosigner 5 cannot become") && refused.contains("1, 2, 3, 4"),
+            "{refused}"
+        );
     }
 }

@@ -23,20 +23,21 @@ pub(super) fn fault(request: &Request, applied: Option<LogId>) -> Option<&'stati
     match request {
         Request::Append(rpc) => {
             if rpc.prev_log_id.iter().chain(&rpc.leader_commit).any(is_impossible) {
-                return Some("an impossible log id");
+                return Some("an invalid log ID");
             }
             entries_fault(rpc, applied, is_impossible)
         }
-        Request::Vote(rpc) => {
-            rpc.last_log_id.is_some_and(|id| id.index > MAX_INDEX).then_some("an index too high")
-        }
+        Request::Vote(rpc) => rpc
+            .last_log_id
+            .is_some_and(|id| id.index > MAX_INDEX)
+            .then_some("a log index that is too high"),
         Request::Snapshot { meta, .. } => {
             if meta.last_log_id.iter().chain(meta.last_membership.log_id()).any(is_impossible) {
-                return Some("an impossible log id");
+                return Some("an invalid log ID");
             }
             let members = meta.last_membership.membership();
             (meta.last_log_id.is_some() && !is_membership(members))
-                .then_some("an impossible membership")
+                .then_some("an invalid Raft membership")
         }
         Request::Stand(_) => None,
     }
@@ -56,7 +57,7 @@ fn entries_fault(
             Ordering::Greater => id.leader_id < applied.leader_id,
         };
         if applied.is_some_and(contradicts) {
-            return Some("another entry than the one applied");
+            return Some("an entry that conflicts with the applied log");
         }
     }
     for entry in &rpc.entries {
@@ -71,7 +72,7 @@ fn entries_fault(
         if let EntryPayload::Membership(members) = &entry.payload
             && !is_membership(members)
         {
-            return Some("an impossible membership");
+            return Some("an invalid Raft membership");
         }
         last = Some(id);
     }

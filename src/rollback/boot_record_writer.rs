@@ -78,7 +78,11 @@ impl BootRecordWriter {
         // I8: writes to this file would be missing in the boot record, so a rollback of them would
         // not be noticed.
         if let Some(file) = writers.keys().find(|name| !disk.contains_key(*name)) {
-            warn!(%file, "cannot read this watermark file, so no witness is kept: the next start asks the other cosigners");
+            warn!(
+                %file,
+                "cannot read this watermark file, so no boot record is kept. The next start will \
+                 run state recovery"
+            );
             return Ok(boot_record.disown()?);
         }
         let mut beside = BTreeMap::new();
@@ -104,10 +108,10 @@ impl BootRecordWriter {
             Err(why @ BootRecordError::StillProves { .. }) => return Err(why.into()),
             Err(why) => {
                 let then = match *tag == Tag::ALONE {
-                    true => "nothing notices if this disk goes back in time",
-                    false => "the next start asks the other cosigners",
+                    true => "a rollback of this disk will not be detected",
+                    false => "the next start will run state recovery",
                 };
-                warn!(%why, "cannot write the witness: {then}");
+                warn!(%why, "cannot write the boot record, so {then}");
             }
         }
         Ok(())
@@ -128,7 +132,11 @@ impl BootRecordWriter {
         loop {
             tokio::time::sleep(RENEWAL).await;
             if let Err(why) = self.locks.iter().try_for_each(watermark::BootRecordLock::renew) {
-                error!(%why, "the witness was removed, and another process signs with a key of this node: nothing more is signed here");
+                error!(
+                    %why,
+                    "the boot record was removed, and another process is signing with one of this \
+                     cosigner's keys. This cosigner has stopped signing"
+                );
                 return std::future::pending().await;
             }
         }

@@ -19,20 +19,22 @@ pub enum RollbackError {
     #[error("{0}")]
     RolledBack(StaleWatermarks),
     #[error(
-        "another process of this cosigner runs on this machine: {0}. This home is a copy of that one's, or both have \
-         the same key: stop that one for good first if this is the right one"
+        "another cosigner process is already running on this machine: {0}. One home directory is a \
+         copy of the other, or both have the same key. To use this home directory, first stop the \
+         other process permanently"
     )]
     Running(BootRecordError),
     /// The boot record of a standalone signer belongs to another user, for instance because root has run a command.
     #[error(
-        "{0}. It knows what was signed since this machine started, and this disk may have forgotten it: give that file to the \
-         user of this cosigner with `chown`, then start again"
+        "{0}. This boot record is needed to detect a rolled-back disk. Use `chown` to give the \
+         file to the user that runs this cosigner, then try again"
     )]
     BootRecordOfAnotherUser(BootRecordError),
     /// Another user has started this member in this boot, and owns the directory of its boot record.
     #[error(
-        "{}: another user has started this cosigner before, and its witness there would go on proving an older copy of this disk. Give \
-         that directory to the user of this cosigner with `chown -R`, or reboot the machine",
+        "{}: another user has started this cosigner before. The boot record in this directory \
+         would still accept an older copy of this disk as current. Use `chown -R` to give the \
+         directory to the user that runs this cosigner, or reboot the machine",
         .0.display()
     )]
     StartedByAnotherUser(PathBuf),
@@ -43,7 +45,7 @@ pub enum RollbackError {
     Home(#[from] LoadError),
     #[error("cannot store the proof that this disk is current: {0}")]
     Keep(#[from] KeepError),
-    #[error("the system gives no random numbers: {0}")]
+    #[error("cannot get random numbers from the operating system: {0}")]
     Random(#[from] getrandom::Error),
 }
 
@@ -71,14 +73,15 @@ impl fmt::Display for StaleWatermarks {
         let home = shell(&self.home.display().to_string());
         write!(
             f,
-            "this disk has gone back in time. What was signed since is forgotten, and signing on would be a double sign. Run \
-             for each of these chains, with a height H that it has not reached:"
+            "this disk has gone back in time. It was rolled back and may be missing signatures, so \
+             signing now could cause a double sign. Run each command below, replacing H with a \
+             height that the chain has not reached:"
         )?;
         for (chain, why) in &self.chains {
             // No count of writes is told: that of a note on the disk is only an upper bound.
             let (verb, why) = match why {
                 Unproven::Gone { .. } => ("init", "its watermark cannot be read"),
-                _ => ("raise", "its watermark may be older than what was signed"),
+                _ => ("raise", "its watermark may be stale"),
             };
             let chain = shell(chain.as_str());
             write!(
@@ -88,8 +91,10 @@ impl fmt::Display for StaleWatermarks {
         }
         write!(
             f,
-            "\nA ceiling that was set since is forgotten, too: set it again. If another signer has one of these chains now, \
-             because it has taken over or has not stopped yet, take that chain out of cosigner.toml. Then start this cosigner"
+            "\n\
+             WARNING: if another signer has taken over one of these chains or has not stopped yet, \
+             skip that command and remove the chain from cosigner.toml. Any ceiling that was set \
+             later is also lost, so set it again. Then start this cosigner"
         )
     }
 }

@@ -66,7 +66,7 @@ pub(super) fn open(dir: &Path, name: CertificatePin) -> Result<Option<BootRecord
         Ok(boot_record) => Ok(Some(boot_record)),
         Err(why @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(why)),
         Err(why) => {
-            info!(%why, "no witness can be kept: every start asks the other cosigners");
+            info!(%why, "cannot keep a boot record, so every start will run state recovery");
             Ok(None)
         }
     }

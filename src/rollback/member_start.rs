@@ -203,12 +203,13 @@ fn disown_forgotten_boot_records(
 fn say_if_setting_is_ignored(start: Start, here: Option<&BootRecord>) {
     if matches!(start, Start::StateRecovery(it) if !it.is_operator_trusted()) {
         let why = match here {
-            None => "it needs a place for the witness: set [node] witness_dir",
+            None => "there is no directory for the boot record. Set witness_dir under [node]",
             Some(_) => {
-                "nothing proves that this disk is current; it counts again after the other cosigners have answered"
+                "this disk is not proven to be current. The setting applies again after state \
+                 recovery"
             }
         };
-        warn!(why, "disk_is_never_restored does not count for this start");
+        warn!(why, "ignoring disk_is_never_restored for this start");
     }
 }
 
@@ -234,15 +235,18 @@ fn say_who_vouched(incarnations: &StoredIncarnations, is_proven: bool) {
     let Some(boot) = incarnations.trusted else { return };
     if is_proven {
         warn!(
-            "this disk is trusted because `cosigner state trust-disk` was run: if it is an older copy, it can double-sign"
+            "trusting this disk because `cosigner state trust-disk` was run. If the disk is stale, \
+             this cosigner can double-sign"
         );
     } else if BootId::present().ok() != Some(boot) {
         warn!(
-            "`cosigner state trust-disk` was run before this machine was rebooted: it does not count"
+            "ignoring `cosigner state trust-disk`, because the machine has rebooted since it was \
+             run"
         );
     } else {
         warn!(
-            "`cosigner state trust-disk` was run for another start, or the disk has gone back in time since: it does not count"
+            "ignoring `cosigner state trust-disk`, because an earlier start used the override or \
+             the disk was rolled back since"
         );
     }
 }
@@ -272,21 +276,32 @@ fn say_why_unproven(
         .filter(|_| is_of_this_boot && disk.tag.is_some())
         .and_then(|it| disk.foreign_file(it));
     if let Some(why) = other_tag.or_else(|| disk.contradiction()) {
-        warn!(%why, "this disk has gone back in time: signs nothing until {others} have answered");
+        warn!(
+            %why,
+            "this disk has gone back in time: waiting for {others} to answer before signing"
+        );
     } else if let Verdict::RolledBack(why) = disk.verdict() {
-        warn!(%why, "this disk was found to be rolled back: signs nothing until {others} have answered");
+        warn!(
+            %why,
+            "this disk was found to be rolled back: waiting for {others} to answer before signing"
+        );
     } else if let Some(file) = foreign {
-        warn!(%file, "this watermark file was written by another process than the last one here: asking the other cosigners");
+        warn!(
+            %file,
+            "this watermark file was not written by this cosigner's previous process: running \
+             state recovery"
+        );
     } else if matches!(start, Start::StateRecovery(it) if it.is_operator_trusted()) {
         info!(
-            "first start since this machine started, and its disk is never restored: asks {others}, but does not wait for them"
+            "first start since boot, with disk_is_never_restored set: asking {others} for state, \
+             but signing does not depend on an answer"
         );
     } else if is_of_this_boot {
         info!(
-            "it is not known whether this disk is current: signs nothing until {others} have answered"
+            "cannot verify that this disk is current: waiting for {others} to answer before signing"
         );
     } else {
-        info!("first start since this machine started: signs nothing until {others} have answered");
+        info!("first start since boot: waiting for {others} to answer before signing");
     }
 }
 

@@ -75,7 +75,11 @@ impl BootRecordPlaces {
         };
         let linked = seen_by_services().ok_or_else(|| io::ErrorKind::NotFound.into());
         if let Err(why) = linked.and_then(|usual| link(&usual, dir)) {
-            warn!(%why, "a start from an older disk will not find this witness: reboot the machine before you restore one");
+            warn!(
+                %why,
+                "a start from a restored disk will not find this boot record. Reboot the machine \
+                 before you restore a disk"
+            );
         }
     }
 
@@ -109,7 +113,11 @@ impl BootRecordPlaces {
     pub fn note(&self, home: &Home) {
         let noted = self.present.as_ref().map_or(Ok(()), |dir| note_boot_record(home, dir));
         if let Err(why) = noted {
-            warn!(%why, "commands will not know where this node's witness is");
+            warn!(
+                %why,
+                "cannot save the location of this cosigner's boot record, so commands may not find \
+                 it"
+            );
         }
     }
 

@@ -81,7 +81,11 @@ impl Standalone {
         let recorded = note_lost_writes(home, disk.notes())
             .and_then(|()| forgotten_start.map_or(Ok(()), |start| start.write(home)));
         if let Err(why) = recorded {
-            warn!(%why, "after a reboot, nothing will know that this disk has gone back in time");
+            warn!(
+                %why,
+                "cannot record that this disk was rolled back, so the rollback will not be \
+                 detected after a reboot"
+            );
         }
         Ok(Self { home: home.clone(), places, disk })
     }
@@ -190,7 +194,10 @@ fn if_kept<T>(opened: Result<T, BootRecordError>) -> Result<Option<T>, RollbackE
         Err(why @ BootRecordError::InUse { .. }) => Err(RollbackError::Running(why)),
         Err(why) if why.is_of_another_user() => Err(RollbackError::BootRecordOfAnotherUser(why)),
         Err(why) => {
-            warn!(%why, "no witness can be kept: nothing notices if this disk goes back in time");
+            warn!(
+                %why,
+                "cannot keep a boot record, so a rollback of this disk will not be detected"
+            );
             Ok(None)
         }
     }

@@ -122,7 +122,11 @@ fn count_start(Standalone { home, places, .. }: &Standalone) {
         return;
     }
     if let Err(why) = StartCount::count(home, places, sequence_at(now())) {
-        warn!(%why, "this start was not counted: an older disk is noticed only for the chains that it serves");
+        warn!(
+            %why,
+            "cannot record this start, so a rollback will be detected only for the chains that the \
+             restored disk serves"
+        );
     }
 }
 

@@ -128,7 +128,10 @@ impl Watermarks {
         is_stale: bool,
     ) -> Result<(), RollbackError> {
         let UnconfiguredChain { chain, key, .. } = &*unserved;
-        info!(%chain, "not in cosigner.toml: counts as handed over to another signer");
+        info!(
+            %chain,
+            "the chain is not in cosigner.toml, so it is marked as handed over to another signer"
+        );
 
         let (mut file, record, _) = begin(WatermarkFile::read(&self.dir, chain, key)?, !is_stale)?;
         let next = transition(Some(&record), Event::LeaveOut, now());

@@ -91,7 +91,7 @@ pub(super) fn check_chain(result: &Value, chain: &str) -> Result<(), RpcError> {
 }
 
 pub(super) fn other_chain(name: &str) -> RpcError {
-    RpcError::Failed(format!("its node is one of chain {name}"))
+    RpcError::Failed(format!("the node is on a different chain ({name})"))
 }
 
 pub(super) fn commit(result: &Value, address: &str) -> Result<Commit, RpcError> {
@@ -144,8 +144,9 @@ pub(super) fn open_height(result: &Value) -> Option<Height> {
 /// The highest vote of a validator in the result of `/consensus_state`.
 pub(super) fn open_vote(result: &Value, address: &str) -> Result<Option<Hrs>, RpcError> {
     let rounds = list(result, "/round_state/height_vote_set");
-    let rounds =
-        rounds.map_err(|_| RpcError::Unsupported("it does not show the open height".to_owned()))?;
+    let rounds = rounds.map_err(|_| {
+        RpcError::Unsupported("the RPC does not expose votes for the current height".to_owned())
+    })?;
 
     let of_step = |round: &Value, (name, step): (&str, Step)| {
         let votes = list(round, name).into_iter().flatten().filter_map(Value::as_str);
@@ -216,7 +217,7 @@ pub(super) fn list<'v>(value: &'v Value, path: &str) -> Result<&'v Vec<Value>, R
 }
 
 fn lacks(path: &str) -> RpcError {
-    RpcError::Failed(format!("its answer is not CometBFT's: it has no {path}"))
+    RpcError::Failed(format!("the response is not a valid CometBFT response ({path} is missing)"))
 }
 
 #[cfg(test)]

@@ -42,14 +42,16 @@ pub enum RpcError {
     /// Nothing accepts a connection.
     #[error("{0}")]
     Silent(String),
-    #[error("it limits the rate of requests (HTTP 429)")]
+    #[error("the RPC is rate limiting requests (HTTP 429)")]
     RateLimited,
-    #[error("it has pruned this height")]
+    #[error("the node has pruned this height")]
     Pruned,
-    #[error("it does not have a height that it has announced")]
+    #[error("the RPC cannot serve a height that it has already reported")]
     Lagging,
     /// The node answers, but not about the open height. CometBFT does so while it waits for its signer.
-    #[error("its node does not show the open height, and may be waiting for a signature")]
+    #[error(
+        "the node is not reporting votes for the current height, and may be waiting for a signature"
+    )]
     Busy,
     /// The node or its proxy does not offer this call.
     #[error("{0}")]
@@ -69,7 +71,7 @@ impl RpcError {
             Self::Silent(_) => 3,
         };
         let error = errors.into_iter().min_by_key(rank);
-        error.unwrap_or_else(|| Self::Silent("there is no URL".to_owned()))
+        error.unwrap_or_else(|| Self::Silent("no RPC URL is configured".to_owned()))
     }
 }
 
@@ -243,7 +245,7 @@ fn open(url: &RpcUrl, response: &Response<Bytes>) -> Result<Answer, RpcError> {
     if status.is_redirection() {
         let target = header(response, &LOCATION).and_then(|it| it.parse::<RpcUrl>().ok());
         let target = target.map_or("another path".to_owned(), |target| target.to_string());
-        return Err(RpcError::Failed(url.redact(&format!("it redirects to {target}"))));
+        return Err(RpcError::Failed(url.redact(&format!("the RPC redirects to {target}"))));
     }
     let body = serde_json::from_slice::<Value>(response.body()).ok().filter(Value::is_object);
     if let Some(error) = body.as_ref().and_then(error_in) {
@@ -258,7 +260,7 @@ fn open(url: &RpcUrl, response: &Response<Bytes>) -> Result<Answer, RpcError> {
             if result.is_null() { Err(RpcError::Pruned) } else { Ok(Answer { result, date }) }
         }
         (StatusCode::OK, None) => {
-            Err(RpcError::Failed("its answer is not a JSON object".to_owned()))
+            Err(RpcError::Failed("the response is not a JSON object".to_owned()))
         }
         (StatusCode::EXPECTATION_FAILED, _) => Err(RpcError::Lagging),
         (StatusCode::FORBIDDEN | StatusCode::NOT_FOUND | StatusCode::METHOD_NOT_ALLOWED, _) => {

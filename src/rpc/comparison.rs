@@ -93,7 +93,8 @@ impl Comparison {
         }
         ahead.map_or(Ok(()), |signed| {
             Err(RpcError::Failed(format!(
-                "its node is at height {latest}, and the votes at {signed}"
+                "the node is lagging: it is at height {latest}, but votes are being signed at \
+                 height {signed}"
             )))
         })
     }
@@ -208,7 +209,7 @@ mod tests {
         assert_eq!(noted, "");
         assert_eq!(
             found.error.unwrap().to_string(),
-            "its node is at height 4, and the votes at 901"
+            "the node is lagging: it is at height 4, but votes are being signed at height 901"
         );
         assert_eq!(compare("cccc", Some(900), 4).await.0, "3:c");
     }

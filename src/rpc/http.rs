@@ -31,9 +31,9 @@ pub(super) enum HttpError {
     /// Nothing accepts a connection.
     #[error("{0}")]
     Connect(String),
-    #[error("no answer within {} s", REQUEST_TIMEOUT.as_secs())]
+    #[error("no response within {} s", REQUEST_TIMEOUT.as_secs())]
     Timeout,
-    #[error("the answer has more than {MAX_BODY_BYTES} bytes")]
+    #[error("the response has more than {MAX_BODY_BYTES} bytes")]
     TooLarge,
     #[error("{0}")]
     Other(String),
@@ -140,7 +140,7 @@ pub fn get_local(address: SocketAddr, path: &str) -> Result<String, LocalError> 
 
     // The caller's thread may already be driving a runtime, in which no second one can start.
     let response = thread::scope(|scope| scope.spawn(|| block_on(http.get(&url, None))).join())
-        .map_err(|_| LocalError::NoAnswer("the request has panicked".to_owned()))?
+        .map_err(|_| LocalError::NoAnswer("the request thread panicked".to_owned()))?
         .map_err(|error| LocalError::NoAnswer(error.to_string()))?
         .map_err(|error| LocalError::NoAnswer(error.to_string()))?;
 

@@ -90,7 +90,7 @@ impl ChainReader {
                 return Ok(Some(is_in));
             }
         }
-        Err(RpcError::Failed("its list of validators has no end".to_owned()))
+        Err(RpcError::Failed("the node's validator list has too many pages".to_owned()))
     }
 }
 

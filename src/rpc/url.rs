@@ -88,7 +88,7 @@ impl FromStr for RpcUrl {
     fn from_str(text: &str) -> Result<Self, ValueError> {
         let invalid = |problem: &str| {
             ValueError::new(format!(
-                "{problem}; write http://host:port or https://host, as in http://10.0.0.1:26657"
+                "{problem}. Use http://host:port or https://host, for example http://10.0.0.1:26657"
             ))
         };
         if text.len() > MAX_URL_BYTES {
@@ -116,7 +116,7 @@ impl FromStr for RpcUrl {
         let has_port = authority.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
         let with_port = if has_port { authority.to_owned() } else { format!("{authority}:80") };
         if with_port.parse::<HostPort>().is_err() {
-            return Err(invalid("the URL has no host and port that can be dialled"));
+            return Err(invalid("the URL has no valid host and port"));
         }
         Ok(Self {
             text: text.to_owned(),
@@ -149,7 +149,7 @@ pub struct RpcUrls(Vec<RpcUrl>);
 impl RpcUrls {
     pub fn new(urls: Vec<RpcUrl>) -> Result<Self, ValueError> {
         if !(1..=MAX_URLS).contains(&urls.len()) {
-            return Err(ValueError::new(format!("give 1 to {MAX_URLS} RPC URLs")));
+            return Err(ValueError::new(format!("specify between 1 and {MAX_URLS} RPC URLs")));
         }
         Ok(Self(urls))
     }

@@ -72,7 +72,7 @@ pub async fn serve(
     let busy = refused.clone();
     let begin = move |tcp, address| {
         let Some(socket) = registry.admit(tcp, address) else {
-            busy.log(&address, "all connections of the service are busy");
+            busy.log(&address, "all of the service's connection slots are in use");
             return None;
         };
         let acceptor = acceptor.clone();

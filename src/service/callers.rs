@@ -16,15 +16,16 @@ pub enum Callers {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CallersError {
     #[error(
-        "{0:?} is no caller: it takes the SHA-256 of the certificate in DER, as in \"sha256:\" and 64 digits; \
-         openssl x509 -in client.pem -outform der | sha256sum prints them"
+        "{0:?} is not a certificate fingerprint. Use \"sha256:\" followed by the 64 hex digits \
+         that `openssl x509 -in client.pem -outform der | sha256sum` prints"
     )]
     Pin(String),
     #[error(
-        "callers is an empty list, so no client may use the key: name certificates, or remove the key"
+        "`callers` is empty, so no client can use the key. Add certificate fingerprints, or remove \
+         the key"
     )]
     Nobody,
-    #[error("callers is a list of certificates, [\"sha256:…\"], or \"any\"")]
+    #[error("`callers` must be a list of certificate fingerprints, [\"sha256:…\"], or \"any\"")]
     Form,
 }
 

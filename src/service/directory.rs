@@ -45,11 +45,11 @@ impl Trouble {
             NotForService::Consensus { .. } => "consensus_key",
             NotForService::Algorithm(_) | NotForService::Unfit(_) => "unfit",
         };
-        Self { cause, text: format!("it {why}") }
+        Self { cause, text: format!("the key {why}") }
     }
 
     pub(super) fn unknown() -> Self {
-        Self { cause: "unreachable", text: "its backend has not been reached yet".to_owned() }
+        Self { cause: "unreachable", text: "the key's backend has not been reached yet".to_owned() }
     }
 }
 

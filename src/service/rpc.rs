@@ -49,7 +49,10 @@ impl Rpc {
                 Err(Status::not_found(format!("key {id:?} not found")))
             }
             Err(NotFound::NotForCaller) => {
-                self.refused.log(&connection.address, "it asked for a key that it may not use");
+                self.refused.log(
+                    &connection.address,
+                    "the client requested a key that it is not allowed to use",
+                );
                 Err(Status::permission_denied("there is no such key for this caller"))
             }
         }

@@ -33,9 +33,17 @@ pub enum IdentityError {
     Read { path: PathBuf, source: std::io::Error },
     #[error(transparent)]
     Key(#[from] SecretFileError),
-    #[error("{path}: no {what} in PEM; put the service's own there, as openssl writes it", path = path.display())]
+    #[error(
+        "{path}: no PEM {what} found. Put the service's {what} there, in the PEM format that \
+         openssl writes",
+        path = path.display()
+    )]
     Pem { path: PathBuf, what: &'static str },
-    #[error("{path}: cannot be used for TLS with the certificate of the service: {source}", path = path.display())]
+    #[error(
+        "{path}: this key cannot be used for TLS with the service's certificate: \
+         {source}",
+        path = path.display()
+    )]
     Unusable { path: PathBuf, source: Error },
 }
 
@@ -53,7 +61,7 @@ impl Identity {
         if chain.is_empty() {
             return Err(pem(certificate, "certificate"));
         }
-        let secret = read_secret_file(key, "private key of the service", MAX_BYTES)?;
+        let secret = read_secret_file(key, "service's private key", MAX_BYTES)?;
         let secret = PrivateKeyDer::from_pem_slice(&secret);
         let secret = secret.map_err(|_| pem(key, "private key"))?;
         let certified = CertifiedKey::from_der(chain, secret, &ring::default_provider());
@@ -73,10 +81,10 @@ impl Identity {
         let Err(webpki::Error::CertExpired { not_after, .. }) = checked else { return None };
         Some(match not_after.as_secs().checked_sub(now) {
             Some(left) => format!(
-                "the certificate of [service] expires in {} days, and callers will refuse it",
+                "the [service] certificate expires in {} days, after which clients will reject it",
                 left / DAY
             ),
-            None => "the certificate of [service] has expired, and callers refuse it".to_owned(),
+            None => "the [service] certificate has expired, so clients are rejecting it".to_owned(),
         })
     }
 

@@ -159,7 +159,11 @@ impl Worker {
             (_, Err(why)) => Trouble::of_receipt(&why),
         };
         let id = self.entry.facts.id.as_str();
-        error!(key = id, why = refused.text, "a service key is refused: it signs nothing");
+        error!(
+            key = id,
+            why = refused.text,
+            "a service key was rejected and will not be used for signing"
+        );
         self.held = Held::Refused(refused.clone());
         Err(refused)
     }

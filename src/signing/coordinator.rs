@@ -215,7 +215,7 @@ impl Coordinator {
             }
             NextStep::Busy(request) => {
                 let trace = RequestTrace::of(chain, &request.fields, request.received);
-                let outcome = Ok(Verdict::NotNow("too many requests wait".to_owned()));
+                let outcome = Ok(Verdict::NotNow("too many requests are waiting".to_owned()));
                 self.finish(request.origin, outcome, trace);
             }
             NextStep::Extend(request, settled) => {
@@ -505,7 +505,7 @@ pub(crate) fn unsignable(
 }
 
 /// Why a member cannot coordinate whose shares were renewed without it.
-const FORMER: &str = "it has former shares of the key, which do not fit those of the others";
+const FORMER: &str = "its share of the key is stale and does not match the other cosigners' shares";
 
 fn find<'a>(
     chain_queues: &'a mut BTreeMap<ChainId, ChainQueue>,

@@ -189,7 +189,7 @@ impl<R: TryCryptoRng> Engine<R> {
                 self.recovery.send_answers(cx);
             }
             Input::WriteFailed { chain } => {
-                error!(%chain, "the watermark could not be written: this chain signs nothing more");
+                error!(%chain, "cannot write the watermark; signing has stopped for this chain");
                 let refused = cx.participant.write_failed(&chain);
                 cx.respond_all(refused);
                 self.recovery.write_failed();
@@ -522,14 +522,16 @@ impl<R: TryCryptoRng> Engine<R> {
             return cx.send_on(link, refuse(Err(Declined::NotLeader(cx.leader))));
         }
         if !cx.keys.contains_key(&chain) {
-            let why = format!("this member does not serve chain {chain}");
+            let why = format!("this cosigner is not serving chain {chain}");
             return cx.send_on(link, refuse(Err(Declined::KeyUnavailable(why))));
         }
         let Some(known) = cx.peers.get_mut(&peer) else { return };
         if known.forwarded >= MOST_FORWARDED {
             cx.fault(peer, Misbehaviour::TooMuch);
-            return cx
-                .send_on(link, refuse(Ok(Verdict::NotNow("too many requests wait".to_owned()))));
+            return cx.send_on(
+                link,
+                refuse(Ok(Verdict::NotNow("too many requests are waiting".to_owned()))),
+            );
         }
         known.forwarded = known.forwarded.saturating_add(1);
         let allowed = Duration::from_millis(u64::from(deadline_ms)).min(REQUEST_TIMEOUT);
@@ -568,7 +570,7 @@ impl<R: TryCryptoRng> Engine<R> {
             let unable = report
                 .unable
                 .clone()
-                .or((!is_served).then(|| "it does not serve this chain".to_owned()));
+                .or((!is_served).then(|| "it is not serving this chain".to_owned()));
             match unable {
                 Some(why) => known.seen.unable.insert(report.chain.clone(), why),
                 None => known.seen.unable.remove(&report.chain),
@@ -623,7 +625,8 @@ impl<R: TryCryptoRng> Engine<R> {
             cx.keys.insert(key.chain.clone(), Arc::clone(key));
             self.isolation.update(cx);
         } else {
-            error!(chain = %key.chain, "new shares do not belong to the key that this process serves, or could sign beside the present ones");
+            error!(chain = %key.chain, "rejected the new shares: they belong to a different key, \
+                or could sign independently of the current shares");
         }
     }
 
@@ -688,7 +691,7 @@ impl<R: TryCryptoRng> Engine<R> {
         if again && cx.leader == Some(cx.me) && cx.coordinator.has_slow_disk(cx.now) {
             self.handed_over = Some(cx.now);
             warn!(
-                "this leader's disk is much slower than another member's: transferring leadership"
+                "this leader's disk is much slower than another cosigner's; transferring leadership"
             );
             cx.effects.push(Effect::StepDown);
         }
@@ -730,7 +733,8 @@ impl<R: TryCryptoRng> Engine<R> {
         self.cx.faults.log_left_out(self.cx.now);
         self.hand_over_a_slow_disk();
         if let Some(chain) = self.isolation.leaves(&self.cx, &self.requests) {
-            warn!(%chain, "its votes fail here, and enough other cosigners can sign: letting its validators go to one of them");
+            warn!(%chain, "signing for this chain is failing here, and enough other cosigners can \
+                sign; disconnecting from its nodes so that another cosigner takes over");
             self.cx.effects.push(Effect::LetValidatorsOfGo(chain));
         }
         let cx = &mut self.cx;

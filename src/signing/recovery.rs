@@ -58,19 +58,23 @@ enum Phase {
     Superseded,
 }
 
-const UNLISTED: &str = "another member says that it has a share, and this cosigner's cluster.toml does not have it: \
-     stop this cosigner, run `cosigner member add`, and start it again";
+const UNLISTED: &str = "another cosigner reports that it holds a share, but it is missing from \
+    this cosigner's cluster.toml. Stop this cosigner, add the missing member with \
+    `cosigner member add`, and start this cosigner again";
 
 /// Why the answer of a member is not enough.
-const FORMER_SHARES: &str = "it has answered, but its shares are former ones, so it does not know who has signed since; if this disk was \
-     never put back, stop this cosigner, run `cosigner state trust-disk`, start it, and run `cosigner reshare`";
+const FORMER_SHARES: &str = "it answered, but its shares are stale, so it does not know which \
+    cosigners have signed since. If this cosigner's disk was never rolled back or restored, stop \
+    this cosigner, run `cosigner state trust-disk`, start it again, and run `cosigner reshare`";
 
 /// Why more answers are needed than usual.
-const UNCONFIRMED: &str = "it has to answer, too: the others disagree about a ceiling, a handover, a replaced machine or the shares in use";
+const UNCONFIRMED: &str = "its answer is also needed, because the other cosigners disagree about a \
+    ceiling, a handover, a replaced machine or the share generation in use";
 
 /// The same after a change of holders that this disk does not know.
-const OTHER_HOLDERS: &str = "it has to answer, too: the others name other holders than this disk does. If it has left the cluster, never start it: make \
-     this cosigner anew with `cosigner member replace`";
+const OTHER_HOLDERS: &str = "its answer is also needed, because the other cosigners and this disk \
+    disagree about which cosigners hold shares. If it has left the cluster, never start it. \
+    Instead, replace the cosigner that is waiting for it (see docs/membership.md)";
 
 /// An answer to the state recovery of a peer. It waits until everything that it reports is on disk.
 struct PendingAnswer {
@@ -135,13 +139,15 @@ impl StateRecovery {
     /// Why this process signs nothing for a chain that is not in its settings.
     pub(crate) fn why_unserved(&self, chain: &ChainId) -> String {
         if self.unserved.shares().any(|unserved| unserved == chain) {
-            "it has a share and does not serve this chain yet: run `cosigner reload` there, and if that does not help, copy the [[chain]] \
-             of another cosigner.toml to its own"
+            "it has a share but is not serving this chain yet: run `cosigner reload` on that \
+             cosigner. If that does not help, copy the [[chain]] section from another cosigner's \
+             cosigner.toml"
         } else if self.unserved.has_key(chain) {
             "it has no share: run `cosigner reshare` on another cosigner"
         } else {
-            "its member list lacks this chain: stop it, and run `cosigner share import` with the file that was made for it. If \
-             there is none, make it anew in an empty home, with `cosigner member replace`"
+            "its member list does not include this chain: stop that cosigner and run \
+             `cosigner share import` with its share file. If there is no such file, replace the \
+             cosigner, starting from an empty home directory (see docs/membership.md)"
         }
         .to_owned()
     }
@@ -249,7 +255,8 @@ impl StateRecovery {
             Phase::Asking(_) => self.begin_above(cx, incarnation.number),
             Phase::Beginning(_) | Phase::Superseded => {}
             _ => {
-                error!(%own, begun = %incarnation, "superseded: another process of this member has begun a later incarnation; stopping");
+                error!(%own, begun = %incarnation, "superseded: another process with this member \
+                    ID has started a later incarnation; stopping");
                 self.phase = Phase::Superseded;
                 cx.participant.stop_signing();
                 cx.effects.push(Effect::Superseded { own, begun: incarnation });
@@ -381,10 +388,14 @@ impl StateRecovery {
         let number = number.max(self.signed_incarnation.incarnation().number).saturating_add(1);
         info!(
             number,
-            "the others know a later incarnation of this member than this disk does: beginning one above it"
+            "the other cosigners know a later incarnation of this cosigner than its disk records; \
+             starting a higher one"
         );
         if !self.lost {
-            warn!("this disk has gone back in time, or a copy of this home has run since");
+            warn!(
+                "this disk has gone back in time (it was rolled back), or a copy of this home \
+                 directory has run"
+            );
         }
         self.lost = true;
         self.phase = Phase::Beginning(recovery.again());
@@ -417,12 +428,14 @@ impl StateRecovery {
             Ok(adopted) => adopted,
             Err(NotAdopted::TooFewAnswers) => return,
             Err(NotAdopted::UnknownToAll(chain)) => {
-                return warn!(%chain, "its watermark cannot be read, and no other cosigner has one: stop this cosigner and run `cosigner state raise`");
+                return warn!(%chain, "its watermark cannot be read, and no other cosigner has one. \
+                    Stop this cosigner and run `cosigner state raise --height H` with a height \
+                    that the chain has not reached");
             }
         };
         let counted = recovery.counted();
         if !counted.is_empty() {
-            info!("{} answered: adopting what they know", name_members(&counted));
+            info!("{} answered; applying the reported state", name_members(&counted));
         }
         cx.effects.extend(
             served.into_iter().map(|(chain, transition)| Effect::Write { chain, transition }),
@@ -469,7 +482,7 @@ impl StateRecovery {
     pub(crate) fn write_failed(&mut self) {
         let unproven = !matches!(self.phase, Phase::StateCurrent | Phase::Superseded);
         if unproven {
-            error!("what the others have reported could not be written: repair the disk");
+            error!("cannot write the state recovered from the other cosigners. Repair the disk");
             self.phase = Phase::Failed;
         }
     }

@@ -283,7 +283,7 @@ impl Requests {
     fn no_coordinator_left(&mut self, cx: &mut Context, ticket: u64) {
         let Some(pending) = self.pending.get_mut(&ticket) else { return };
         let why = pending.failed_with.take();
-        let why = why.unwrap_or_else(|| "no member can be reached".to_owned());
+        let why = why.unwrap_or_else(|| "no cosigner is reachable".to_owned());
         let trace = pending.trace();
         self.conclude(cx, ticket, Ok(Verdict::NotNow(why)), trace, cx.me);
     }
@@ -348,7 +348,7 @@ impl Requests {
         match &outcome {
             Err(Declined::NotLeader(_)) => return self.try_elsewhere(cx, ticket, peer),
             Err(Declined::KeyUnavailable(why)) => {
-                pending.failed_with.get_or_insert_with(|| format!("member {peer}: {why}"));
+                pending.failed_with.get_or_insert_with(|| format!("cosigner {peer}: {why}"));
                 // For a split key, this means that the member does not serve the chain.
                 let chain = pending.chain.clone();
                 if !cx.is_whole(&chain)
@@ -378,7 +378,7 @@ impl Requests {
                 }
             }
             Ok(Verdict::NotNow(why) | Verdict::GivenUp(why)) => {
-                pending.failed_with.get_or_insert_with(|| format!("member {peer}: {why}"));
+                pending.failed_with.get_or_insert_with(|| format!("cosigner {peer}: {why}"));
                 let (chain, hrs) = (pending.chain.clone(), pending.fields.hrs());
                 let has_time = pending.deadline >= cx.now + SHORTEST_FORWARD_TIMEOUT;
                 // A request that no key can sign is not the fault of the member.
@@ -526,7 +526,7 @@ impl Requests {
             let (chain, hrs) = (pending.chain.clone(), pending.fields.hrs());
             let why = pending.failed_with.clone();
             self.record_late(cx, to, chain, hrs);
-            let why = why.unwrap_or_else(|| format!("member {to} gave no answer in time"));
+            let why = why.unwrap_or_else(|| format!("cosigner {to} did not answer in time"));
             self.conclude(cx, ticket, Ok(Verdict::NotNow(why)), trace, to);
         } else if let Some(sent) = pending.forwarded
             && sent.retry_at <= cx.now
@@ -552,7 +552,7 @@ impl Requests {
         let coordinator = pending.forwarded.map_or(cx.me, |sent| sent.to);
         let why = self.failure_timers.get(&pending.chain).map_or("", FailureTimer::why);
         let verdict =
-            Verdict::GivenUp(format!("this chain is still failing; the last reason was: {why}"));
+            Verdict::GivenUp(format!("signing for this chain is still failing. Last error: {why}"));
         reply(cx, ticket, verdict, trace, coordinator, None);
     }
 

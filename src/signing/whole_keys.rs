@@ -25,7 +25,7 @@ const HAND_OVER_AFTER: Duration = Duration::from_secs(1);
 /// better.
 const HAND_OVER_EVERY: Duration = Duration::from_secs(10);
 
-const OVERTAKEN: &str = "a later request came first while the key was busy";
+const OVERTAKEN: &str = "a later request overtook this request while the key was busy";
 
 /// The present use of each whole key, and what waits for it.
 pub(crate) struct WholeKeys(BTreeMap<ChainId, KeyQueue>);
@@ -310,7 +310,8 @@ impl WholeKeys {
         let may_again = queue.handed_over.is_none_or(|at| cx.now >= at + HAND_OVER_EVERY);
         if (fails_for_long || cx.participant.has_stopped(chain)) && may_again {
             queue.handed_over = Some(cx.now);
-            warn!(%chain, "this leader cannot use the key and another member can: transferring leadership");
+            warn!(%chain, "this leader cannot use the key, but another cosigner can; transferring \
+                leadership");
             cx.effects.push(Effect::StepDown);
         }
     }

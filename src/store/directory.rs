@@ -25,14 +25,14 @@ pub(super) fn make_empty(path: &Path) -> Result<(), StoreError> {
                 fs::read_dir(path).map_err(|error| StoreError::io("list", path, error))?;
             if entries.next().is_some() {
                 return Err(StoreError::Unfit(format!(
-                    "{} is not empty; a store is only made in a new directory",
+                    "{} is not empty; a database can only be created in an empty directory",
                     path.display()
                 )));
             }
             fs::set_permissions(path, Permissions::from_mode(OWNER_ONLY))
-                .map_err(|error| StoreError::io("make private", path, error))
+                .map_err(|error| StoreError::io("set the permissions of", path, error))
         }
-        Err(error) => Err(StoreError::io("make", path, error)),
+        Err(error) => Err(StoreError::io("create", path, error)),
     }
 }
 
@@ -42,15 +42,16 @@ pub(super) fn check(path: &Path) -> Result<(), StoreError> {
     let is_there = match fs::metadata(&file) {
         Ok(found) => found.is_file(),
         Err(error) if error.kind() == io::ErrorKind::NotFound => false,
-        Err(error) => return Err(StoreError::io("look at", &file, error)),
+        Err(error) => return Err(StoreError::io("access", &file, error)),
     };
     if !is_there {
         return Err(StoreError::Unfit(format!(
-            "there is no store at {}; a store that should be there and is not is never replaced by an empty one",
+            "there is no database at {}. For safety, a missing database is never replaced with an \
+             empty one",
             path.display()
         )));
     }
-    match exposed_at(path).map_err(|error| StoreError::io("look at", path, error))? {
+    match exposed_at(path).map_err(|error| StoreError::io("access", path, error))? {
         Some(mode) => Err(StoreError::LooseMode { path: path.to_owned(), mode }),
         None => Ok(()),
     }

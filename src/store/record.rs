@@ -26,7 +26,7 @@ pub(super) fn key(namespace: &str, key: &[u8]) -> Result<Vec<u8>, StoreError> {
     stored.extend_from_slice(key);
     if stored.len() > MAX_KEY_BYTES {
         return Err(StoreError::Unfit(format!(
-            "a key of {} bytes in namespace {namespace:?}; at most {MAX_KEY_BYTES} are allowed",
+            "a key of {} bytes in namespace {namespace:?} exceeds the limit of {MAX_KEY_BYTES}",
             stored.len()
         )));
     }
@@ -75,7 +75,7 @@ pub(super) fn seal_value(
 ) -> Result<Vec<u8>, StoreError> {
     if value.len() > MAX_VALUE_BYTES {
         return Err(StoreError::Unfit(format!(
-            "a value of {} bytes in namespace {namespace:?}; at most {MAX_VALUE_BYTES} are allowed",
+            "a value of {} bytes in namespace {namespace:?} exceeds the limit of {MAX_VALUE_BYTES}",
             value.len()
         )));
     }
@@ -91,16 +91,16 @@ pub(super) fn open_value(stored_key: &[u8], sealed: &[u8]) -> Result<Vec<u8>, St
     }
     let (sum, value) = rest
         .split_first_chunk::<CHECKSUM_BYTES>()
-        .ok_or_else(|| damaged(stored_key, "its value is cut off"))?;
+        .ok_or_else(|| damaged(stored_key, "its value is truncated"))?;
     if *sum != checksum(stored_key, value) {
-        return Err(damaged(stored_key, "its checksum does not fit"));
+        return Err(damaged(stored_key, "its checksum does not match"));
     }
     Ok(value.to_vec())
 }
 
 fn damaged(stored_key: &[u8], fault: &str) -> StoreError {
     StoreError::Unfit(format!(
-        "the record {} is damaged: {fault}; nothing is signed on damaged state",
+        "the record {} is damaged: {fault}. Damaged state is never used for signing",
         hex::encode(stored_key)
     ))
 }
@@ -120,9 +120,7 @@ fn checksum(stored_key: &[u8], value: &[u8]) -> [u8; CHECKSUM_BYTES] {
 fn prefix(namespace: &str) -> Result<Vec<u8>, StoreError> {
     let length = u8::try_from(namespace.len()).unwrap_or(0);
     if length == 0 || usize::from(length) > MAX_NAMESPACE_BYTES {
-        return Err(StoreError::Unfit(format!(
-            "a namespace has 1 to 64 bytes, {namespace:?} has not"
-        )));
+        return Err(StoreError::Unfit(format!("namespace {namespace:?} must have 1 to 64 bytes")));
     }
     Ok([[length].as_slice(), namespace.as_bytes()].concat())
 }
@@ -165,7 +163,7 @@ mod tests {
         assert!(key("ab", b"").unwrap() >= end);
         for name in ["", &"n".repeat(300)] {
             let refused = key(name, b"x").unwrap_err().to_string();
-            assert!(refused.contains("a namespace has 1 to 64 bytes"), "{refused}");
+            assert!(refused.contains("must have 1 to 64 bytes"), "{refused}");
         }
     }
 

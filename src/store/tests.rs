@@ -130,12 +130,12 @@ fn the_largest_values_stay_inside_the_synced_file() {
 #[test]
 fn creates_only_in_a_new_place_and_opens_only_what_is_there() {
     let (_temp, path) = place();
-    refused(Store::open(&path), "there is no store");
+    refused(Store::open(&path), "there is no database");
     assert!(!path.exists(), "opening made something");
     drop(Store::create(&path).unwrap());
     refused(Store::create(&path), "is not empty");
     fs::remove_file(path.join("db")).unwrap();
-    refused(Store::open(&path), "there is no store");
+    refused(Store::open(&path), "there is no database");
     fs::write(path.join("db"), b"").unwrap();
     assert!(Store::open(&path).is_err(), "an emptied database was opened");
     for entry in fs::read_dir(&path).unwrap() {
@@ -232,5 +232,5 @@ fn a_snapshot_that_another_process_is_writing_is_left_to_it() {
 fn a_full_disk_is_named_and_not_called_lost() {
     let full = sled::Error::Io(io::Error::from(io::ErrorKind::StorageFull));
     let said = StoreError::engine("open", &full).to_string();
-    assert!(said.contains("the disk is full") && said.contains("make room"), "{said}");
+    assert!(said.contains("the disk is full") && said.contains("Free up disk space"), "{said}");
 }

@@ -24,7 +24,7 @@ pub enum Address {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("validator address {address:?}{problem}")]
+#[error("node address {address:?}{problem}")]
 pub struct AddressError {
     address: String,
     problem: String,
@@ -49,13 +49,15 @@ impl Address {
         };
         match self {
             _ if self.is_every_interface() => Some(
-                "names every interface, so this machine is dialled: write the address of the validator's machine",
+                "means all interfaces, so the cosigner dials its own machine. Use the address of \
+                 the node's machine",
             ),
             Self::Tcp(at) if is_short(at.host()) => Some(
-                "has fewer than four numbers, which the system fills with zeros (10.0.1 is 10.0.0.1): write all four",
+                "has fewer than four numbers, so the system pads it with zeros (10.0.1 becomes \
+                 10.0.0.1). Write all four",
             ),
             Self::Unix(path) if path.to_string_lossy().contains('$') => {
-                Some("has a $, and no variable is expanded here: write the whole path")
+                Some("contains a $, but environment variables are not expanded. Use the full path")
             }
             _ => None,
         }
@@ -83,14 +85,14 @@ fn parse(text: &str) -> Result<Address, String> {
     let problem = match text.split_once("://") {
         Some(("tcp", rest)) => return parse_tcp(rest, text),
         Some(("noise", rest)) => return parse_noise(rest, text),
-        Some(("unix", "")) => " names no socket file: write unix:///path/to/socket".to_owned(),
+        Some(("unix", "")) => " has no socket path. Use unix:///path/to/socket".to_owned(),
         // Only a shell expands it.
         Some(("unix", path)) if path.starts_with('~') => {
-            ": ~ is not expanded here, write the whole path".to_owned()
+            ": ~ is not expanded. Use the full path".to_owned()
         }
         Some(("unix", path)) => return Ok(Address::Unix(PathBuf::from(path))),
         Some((scheme, _)) => {
-            format!(" has the unknown scheme {scheme}://; use tcp://, unix:// or noise://")
+            format!(" has the unknown scheme {scheme}://. Use tcp://, unix:// or noise://")
         }
         // It is not clear whether to encrypt the connection.
         None => {
@@ -98,7 +100,7 @@ fn parse(text: &str) -> Result<Address, String> {
             let [tcp, noise] =
                 ["host:port", "ip:port"].map(|form| if is_address { text } else { form });
             format!(
-                " has no scheme: write tcp://{tcp}, unix:///path/to/socket or noise://PEERID@{noise}"
+                " has no scheme. Use tcp://{tcp}, unix:///path/to/socket or noise://PEERID@{noise}"
             )
         }
     };
@@ -111,7 +113,7 @@ fn parse_tcp(rest: &str, text: &str) -> Result<Address, String> {
         && HostPort::of_system(at).is_some()
     {
         return Err(format!(
-            " has a peer id before the @, which is not checked on tcp://: write tcp://{at}, without the peer id"
+            " has a peer ID before the @, but tcp:// does not verify peer IDs. Use tcp://{at}"
         ));
     }
     let form = " is not of the form tcp://host:port, with a port from 1 to 65535";
@@ -122,13 +124,14 @@ fn parse_tcp(rest: &str, text: &str) -> Result<Address, String> {
 
 fn parse_noise(rest: &str, text: &str) -> Result<Address, String> {
     let Some((peer, at)) = rest.rsplit_once('@').filter(|(peer, _)| !peer.is_empty()) else {
-        return Err(" does not say which validator it is: write noise://PEERID@ip:port, with the PEERID that \
-             `cometbft show-node-id --libp2p` prints on the validator"
+        return Err(" has no peer ID. Use noise://PEERID@ip:port, and get PEERID from \
+            `cometbft show-node-id --libp2p` on the node"
             .to_owned());
     };
     let peer = peer.parse::<PeerId>().map_err(|why| {
         format!(
-            ": {peer:?} is no peer id: {why}. `cometbft show-node-id --libp2p` prints it on the validator"
+            ": {peer:?} is not a valid peer ID: {why}. Get the ID from \
+             `cometbft show-node-id --libp2p` on the node"
         )
     })?;
     if let Some(at) = HostPort::of_system(at) {
@@ -136,8 +139,9 @@ fn parse_noise(rest: &str, text: &str) -> Result<Address, String> {
     }
     match at.parse::<SocketAddr>() {
         Ok(at) if at.port() != 0 => Ok(Address::Noise { peer, at }),
-        _ => Err(" has to end with an IP address and a port from 1 to 65535, for example \
-             noise://PEERID@10.0.0.1:26659 or noise://PEERID@[fd00::1]:26659; names are not looked up here"
+        _ => Err(" must end with an IP address and a port from 1 to 65535, for example \
+            noise://PEERID@10.0.0.1:26659 or noise://PEERID@[fd00::1]:26659. Host names are not \
+            resolved for noise://"
             .to_owned()),
     }
 }
@@ -145,20 +149,20 @@ fn parse_noise(rest: &str, text: &str) -> Result<Address, String> {
 /// Refuses a host that the system would read as another address.
 fn check_host(host: &str, address: &str) -> Result<(), String> {
     if host == "*" {
-        return Err(" names every interface of a machine, where a validator can listen: write the address of its \
-             machine, 127.0.0.1 if it is this one"
-            .to_owned());
+        return Err(
+            " means all interfaces, which is only valid for listening. Use the address of the \
+             node's machine, or 127.0.0.1 if the node is on this machine"
+                .to_owned(),
+        );
     }
     if let Some(plain) = without_leading_zeros(host) {
         let plain = address.replacen(host, &plain, 1);
-        return Err(format!(
-            ": numbers with leading zeros can be read in two ways (010 as 8); write {plain}"
-        ));
+        return Err(format!(": leading zeros are ambiguous (010 can be read as 8). Use {plain}"));
     }
     let is_numbers = host.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     let is_high = |number: &str| number.parse::<u8>().is_err();
     if is_numbers && host.split('.').count() == 4 && host.split('.').any(is_high) {
-        return Err(": the host is not an IP address: its numbers go up to 255".to_owned());
+        return Err(": the host is not a valid IP address (a number exceeds 255)".to_owned());
     }
     Ok(())
 }
@@ -181,7 +185,7 @@ mod tests {
     #[track_caller]
     fn refusal(text: &str) -> String {
         let refused = text.parse::<Address>().unwrap_err().to_string();
-        refused.strip_prefix(&format!("validator address {text:?}")).expect(&refused).to_owned()
+        refused.strip_prefix(&format!("node address {text:?}")).expect(&refused).to_owned()
     }
 
     #[test]
@@ -203,9 +207,9 @@ mod tests {
     #[test]
     fn says_what_to_write_instead() {
         let bare = "10.0.0.1:26659";
-        assert!(refusal(bare).starts_with(" has no scheme: write tcp://10.0.0.1:26659, "));
-        assert!(refusal("a b").starts_with(" has no scheme: write tcp://host:port, "));
-        assert!(refusal("unix://").starts_with(" names no socket file"));
+        assert!(refusal(bare).starts_with(" has no scheme. Use tcp://10.0.0.1:26659, "));
+        assert!(refusal("a b").starts_with(" has no scheme. Use tcp://host:port, "));
+        assert!(refusal("unix://").starts_with(" has no socket path"));
         assert!(refusal("http://a:1").starts_with(" has the unknown scheme http://"));
     }
 
@@ -234,16 +238,16 @@ mod tests {
         for scheme in ["tcp://", &format!("{noise}@")] {
             for (host, meant) in [("127.000.000.010", "127.0.0.10"), ("10.0.0.09", "10.0.0.9")] {
                 let refused = refusal(&format!("{scheme}{host}:26658"));
-                assert!(refused.ends_with(&format!("write {scheme}{meant}:26658")), "{refused}");
+                assert!(refused.ends_with(&format!("Use {scheme}{meant}:26658")), "{refused}");
             }
             let refused = refusal(&format!("{scheme}*:26658"));
-            assert!(refused.starts_with(" names every interface of a machine"), "{refused}");
+            assert!(refused.starts_with(" means all interfaces, which is only valid"), "{refused}");
             for (host, is_every) in [("0.0.0.0", true), ("[::]", true), ("127.0.0.1", false)] {
                 let address: Address = format!("{scheme}{host}:26658").parse().unwrap();
                 assert_eq!(address.is_every_interface(), is_every, "{address}");
             }
             let refused = refusal(&format!("{scheme}10.0.0.256:26658"));
-            assert!(refused.starts_with(": the host is not an IP address"), "{refused}");
+            assert!(refused.starts_with(": the host is not a valid IP address"), "{refused}");
         }
         // The system reads these as they are meant.
         for text in [
@@ -255,16 +259,16 @@ mod tests {
             text.parse::<Address>().unwrap();
         }
         let refused = refusal("tcp://0c1958bf30b10fc358fceb9797c79cc204eb510a@node1:26658");
-        assert!(refused.contains("write tcp://node1:26658, without the peer id"));
-        assert!(refusal("unix://~/cometbft.sock").starts_with(": ~ is not expanded here"));
+        assert!(refused.contains("does not verify peer IDs. Use tcp://node1:26658"));
+        assert!(refusal("unix://~/cometbft.sock").starts_with(": ~ is not expanded"));
     }
 
     #[test]
     fn what_is_probably_not_meant_is_doubted_and_taken() {
         let doubt = |text: &str| text.parse::<Address>().unwrap().doubt().unwrap_or_default();
         assert!(doubt("tcp://10.0.1:26659").contains("four numbers"));
-        assert!(doubt("tcp://0.0.0.0:26659").contains("every interface"));
-        assert!(doubt("unix://$HOME/privval.sock").contains("no variable"));
+        assert!(doubt("tcp://0.0.0.0:26659").contains("all interfaces"));
+        assert!(doubt("unix://$HOME/privval.sock").contains("variables are not expanded"));
         for plain in ["tcp://10.0.0.1:1", "tcp://node1:1", "tcp://[::1]:1", "unix:///run/a.sock"] {
             assert_eq!(doubt(plain), "", "{plain}");
         }
@@ -284,7 +288,7 @@ mod tests {
         let id = "12D3KooWA4Xop1JaT3MHxwYMkCepYsv4iPVopMXwCz5iHYdBfeSB";
         for text in ["noise://10.0.0.1:26659", "noise://@10.0.0.1:26659", "noise://"] {
             let refused = refusal(text);
-            assert!(refused.starts_with(" does not say which validator it is"), "{refused}");
+            assert!(refused.starts_with(" has no peer ID"), "{refused}");
             assert!(refused.contains("show-node-id --libp2p"), "{refused}");
         }
         for at in [
@@ -296,12 +300,15 @@ mod tests {
             "",
         ] {
             let refused = refusal(&format!("noise://{id}@{at}"));
-            assert!(refused.starts_with(" has to end with an IP address and a port"), "{refused}");
+            assert!(refused.starts_with(" must end with an IP address and a port"), "{refused}");
         }
         // CometBFT's own node id, in hexadecimal, is the likely mistake.
         for peer in ["56475aa75463474c0285df5dbf2bcab73da65135", "12D3KooW", "x@y"] {
             let refused = refusal(&format!("noise://{peer}@10.0.0.1:1"));
-            assert!(refused.starts_with(&format!(": {peer:?} is no peer id: ")), "{refused}");
+            assert!(
+                refused.starts_with(&format!(": {peer:?} is not a valid peer ID: ")),
+                "{refused}"
+            );
         }
     }
 

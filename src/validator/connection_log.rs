@@ -61,7 +61,8 @@ impl ConnectionLog {
         if self.last_logged.as_deref() != Some(text) {
             self.last_logged = Some(text.to_owned());
             info!(chain = %self.chain, validator = %self.address,
-                "waiting in the validator's backlog: it serves another signer, or is busy");
+                "waiting for the node to accept the connection; it is busy or connected to another \
+                 signer");
         }
     }
 
@@ -105,7 +106,7 @@ impl ConnectionLog {
         let now = Instant::now().into_std();
         match loss {
             Loss::Shutdown => debug!(%chain, %validator, "connection closed for shutdown"),
-            Loss::Disconnected => info!(%chain, %validator, "connection let go: {reason}"),
+            Loss::Disconnected => info!(%chain, %validator, "disconnected from the node: {reason}"),
             _ if self.last_logged.as_ref() == Some(&reason) => {
                 debug!(%chain, %validator, "no connection to the validator: {reason}");
             }
@@ -127,10 +128,10 @@ impl ConnectionLog {
         let now = Instant::now().into_std();
         let (chain, validator) = (&self.chain, &self.address);
         if let Some(lines) = self.refusals.told(now) {
-            info!(%chain, %validator, lines, "more requests were refused than were logged");
+            info!(%chain, %validator, lines, "some refused requests were not logged");
         }
         if let Some(lines) = self.losses.told(now) {
-            info!(%chain, %validator, lines, "more connections were lost than were logged");
+            info!(%chain, %validator, lines, "some lost connections were not logged");
         }
     }
 }

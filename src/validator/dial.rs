@@ -26,7 +26,7 @@ pub(super) enum DialError {
     /// No answer: a firewall drops packets, the machine is off, or the backlog is full.
     #[error("no answer within {} ms", CONNECT_TIMEOUT.as_millis())]
     Timeout,
-    #[error("the host name {0} resolves to no address")]
+    #[error("the host name {0} does not resolve to any address")]
     NoAddress(String),
     #[error(transparent)]
     Io(#[from] io::Error),

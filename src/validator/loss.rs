@@ -22,7 +22,7 @@ pub(super) const WRITE: Duration = Duration::from_secs(5);
 pub(super) enum Loss {
     #[error("{0}")]
     Dial(#[from] DialError),
-    #[error("no random bytes for an identity: {0}")]
+    #[error("cannot get random bytes for an identity: {0}")]
     Random(getrandom::Error),
     #[error("{0}")]
     Handshake(#[from] SecretConnectionError),
@@ -30,12 +30,12 @@ pub(super) enum Loss {
     Noise(#[from] NoiseError),
     /// The validator closed the connection as soon as it knew our identity.
     #[error(
-        "the validator closed the connection right after the handshake and asked nothing: it probably pins \
-         another signer. This one is {ours}; to use it, set in the validator's config.toml \
-         priv_validator_laddr = \"noise://{ours}@{at}\""
+        "the node closed the connection right after the handshake without sending a request, so it \
+         probably pins another signer. This signer's peer ID is {ours}. To use it, set \
+         priv_validator_laddr = \"noise://{ours}@{at}\" in the node's config.toml"
     )]
     Unwanted { ours: PeerId, at: SocketAddr },
-    #[error("a noise:// address needs an identity: see `cosigner peer-id --help`")]
+    #[error("a noise:// address requires an identity. See `cosigner peer-id --help`")]
     NoIdentity,
     #[error("the handshake took longer than {} s", .0.as_secs())]
     HandshakeTimeout(Duration),
@@ -43,17 +43,17 @@ pub(super) enum Loss {
     Framing(#[from] FramingError),
     #[error("{0}")]
     Malformed(RequestError),
-    #[error("the validator closed the connection")]
+    #[error("the node closed the connection")]
     Closed,
     /// The validator sent nothing, not even a ping.
-    #[error("the validator was silent for {} s", SILENCE.as_secs())]
+    #[error("the node sent nothing for {} s", SILENCE.as_secs())]
     Silent,
-    #[error("writing to the validator: {0}")]
+    #[error("cannot write to the node: {0}")]
     Write(io::Error),
-    #[error("the validator did not read its reply within {} s", WRITE.as_secs())]
+    #[error("the node did not read the reply within {} s", WRITE.as_secs())]
     WriteTimeout,
     /// [`super::Control::disconnect_validators`].
-    #[error("nothing can be signed here at present, so the validator should use another signer")]
+    #[error("this cosigner cannot sign at the moment, so the node should use another signer")]
     Disconnected,
     /// [`super::Control::shut_down`].
     #[error("shutting down")]

@@ -189,12 +189,12 @@ impl<S: Sign> Responder<S> {
         // A starting node prints this text and exits. No chain id is longer than 50 characters.
         let asked: String = chain.chars().take(50).collect();
         let why = format!(
-            "the validator at {at} asks for chain {asked:?}, and this signer is set up for {ours:?} there: correct the \
-             chain id in cosigner.toml, or the address"
+            "the node at {at} is requesting chain {asked:?}, but this signer has that address \
+             configured for {ours:?}. Correct the chain ID or the address in cosigner.toml"
         );
         self.misfit = Some(Misfit::Chain);
         self.signer.misfit(&self.chain, Some(why));
-        Reply::error(kind, format!("this signer is set up for chain {ours}, not {asked:?}"))
+        Reply::error(kind, format!("this signer is configured for chain {ours}, not {asked:?}"))
     }
 
     /// Reports whether a signing request for the right chain matches the settings.
@@ -207,12 +207,12 @@ impl<S: Sign> Responder<S> {
         if has_non_rp && !dialect.non_rp_extensions {
             let why = RawRefused::NonRpExtensions;
             self.misfit = Some(Misfit::Extension);
-            self.signer.misfit(&self.chain, Some(format!("the validator at {at}: {why}")));
+            self.signer.misfit(&self.chain, Some(format!("the node at {at}: {why}")));
         } else if let Some(observed) = observed.filter(|observed| *observed != configured) {
             let has = if observed == VoteEncoding::Standard { "have a" } else { "have no" };
             let why = format!(
-                "votes of the node at {at} {has} timestamp, so the chain will reject their \
-                 signatures: set vote_encoding = \"{observed}\" on every cosigner, and run \
+                "votes from the node at {at} {has} timestamp, so the chain will reject their \
+                 signatures. Set vote_encoding = \"{observed}\" on every cosigner and run \
                  `cosigner reload`"
             );
             self.misfit = Some(Misfit::VoteEncoding);
@@ -236,7 +236,7 @@ impl<S: Sign> Responder<S> {
                 Reply::error(kind, reason)
             }
             RawVerdict::NotNow(reason) => {
-                self.connection_log.refused(format!("{kind}, the validator asks again: {reason}"));
+                self.connection_log.refused(format!("{kind} (the node will retry): {reason}"));
                 Reply::Empty
             }
         }
@@ -512,7 +512,7 @@ mod tests {
         drop(node);
         let loss = first_request_if_wanted(&mut reader, ours, at).await.unwrap_err();
         let setting = format!("priv_validator_laddr = \"noise://{ours}@10.0.0.1:26659\"");
-        assert!(loss.to_string().ends_with(&setting), "{loss}");
+        assert!(loss.to_string().contains(&setting), "{loss}");
 
         // One that had put it aside, and stops.
         let (node, signer) = duplex(4096);

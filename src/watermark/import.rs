@@ -44,7 +44,7 @@ pub type Verify<'a> = &'a dyn Fn(&[u8], &[u8]) -> bool;
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
     /// The file is not JSON, or the program does not write such a file.
-    #[error("this is not a {} of {dialect}: {source}", dialect.file())]
+    #[error("not a valid {dialect} state file ({}): {source}", dialect.file())]
     Json {
         /// The program.
         dialect: Dialect,
@@ -52,7 +52,7 @@ pub enum ImportError {
         source: serde_json::Error,
     },
     /// A string is no number, or the number is too high for its field.
-    #[error("the {field} {text:?} is not a number that a {field} can have")]
+    #[error("{text:?} is not a valid {field}")]
     Number {
         /// The field.
         field: &'static str,
@@ -63,29 +63,28 @@ pub enum ImportError {
     #[error(transparent)]
     Hrs(#[from] HrsError),
     /// The step is none that tmkms writes.
-    #[error(
-        "step {0} is none of those that tmkms writes: 0 (proposal), 1 (prevote), 2 (precommit)"
-    )]
+    #[error("invalid tmkms step {0}, expected 0 (proposal), 1 (prevote) or 2 (precommit)")]
     TmkmsStep(i64),
     /// A height of 0 means that nothing was signed, but the rest of the file contradicts this.
     #[error(
-        "the height is 0, but there is a round, a step, a block or sign bytes: the file contradicts itself"
+        "the file is inconsistent: its height is 0, but it has a round, a step, a block or sign \
+         bytes"
     )]
     SignedAtZero,
     /// `signbytes` is not hexadecimal.
     #[error("the sign bytes are not hexadecimal: {0}")]
     Hex(#[from] hex::FromHexError),
     /// `signature` is not base64, or the `signbytes` of gno.land.
-    #[error("the signature is not base64: {0}")]
+    #[error("the signature (or gno.land's `signbytes`) is not base64: {0}")]
     Base64(#[from] base64::DecodeError),
     /// `signbytes` are no canonical vote or proposal.
     #[error(
-        "{0}; if you are sure of the height, round and step, remove `signbytes` from a copy of the \
-         file and import that: nothing will be signed at exactly this step again"
+        "{0}. If you are sure of the height, round and step, remove `signbytes` from a copy of the \
+         file and import the copy. That exact step will then never be signed again"
     )]
     SignBytes(#[from] CanonicalError),
     /// The file belongs to a validator of another chain.
-    #[error("the sign bytes are of chain {found}, not of {expected}")]
+    #[error("the sign bytes are for chain {found}, not {expected}")]
     OtherChain {
         /// The chain imported into.
         expected: ChainId,
@@ -93,7 +92,7 @@ pub enum ImportError {
         found: ChainId,
     },
     /// The numbers in the file contradict its sign bytes.
-    #[error("the file says height/round/step {file}, its sign bytes say {sign_bytes}")]
+    #[error("the file says height/round/step {file}, but its sign bytes say {sign_bytes}")]
     OtherHrs {
         /// Height/round/step in the file's own fields, as written there.
         file: String,
@@ -102,15 +101,15 @@ pub enum ImportError {
     },
     /// The file belongs to another key.
     #[error(
-        "its signature over height/round/step {0} is not one of this home's key: \
-         the file belongs to another key, or it is damaged"
+        "the signature at height/round/step {0} does not match this cosigner's key. The file \
+         belongs to another key or is damaged"
     )]
     OtherKey(Hrs),
     /// The name does not tell which of Horcrux's two files this is.
     #[error(
-        "the name of a Horcrux file says whether the signature in it is the key's or a share's: \
-         give it under the name that Horcrux gave it, \
-         …_priv_validator_state.json or …_share_sign_state.json"
+        "a Horcrux state file must keep its original name, …_priv_validator_state.json or \
+         …_share_sign_state.json. The name shows whether the file has a full signature or a \
+         signature share"
     )]
     HorcruxName,
 }
@@ -149,7 +148,7 @@ pub fn read_state(
 fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, ImportError> {
     // Serde would repeat a string in its error, and this one may be a key.
     if json.trim_start().starts_with('"') {
-        let source = serde_json::Error::custom("it is one JSON string, not an object");
+        let source = serde_json::Error::custom("expected a JSON object, found a string");
         return Err(ImportError::Json { dialect, source });
     }
     serde_json::from_str(json).map_err(|source| {
@@ -161,9 +160,10 @@ fn parse<File: DeserializeOwned>(dialect: Dialect, json: &str) -> Result<File, I
 }
 
 /// The file of a program that counts steps differently could be imported one step too low.
-const OF_ANOTHER: &str = "its round stands in quotes, as tmkms, gno.land and Horcrux write it. `cosigner begin` and `cosigner state \
-     import` read the first with `--from tmkms`, the second with `--from gno`, the third and Tendermint's before v0.34 with `--from \
-     horcrux`. A command without --from takes --state-later instead of this file; give the file to `cosigner begin` afterwards";
+const OF_ANOTHER: &str = "the round is in quotes, so this looks like a tmkms, gno.land or Horcrux \
+     state file. With `cosigner begin` or `cosigner state import`, set the format with `--from \
+     tmkms`, `--from gno` or `--from horcrux` (also for Tendermint before v0.34). If the command \
+     has no --from, use --state-later instead of the file, then pass the file to `cosigner begin`";
 
 /// A round in quotes, which identifies the files of some programs.
 #[derive(Deserialize)]

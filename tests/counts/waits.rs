@@ -1,4 +1,4 @@
-//! What each thread of a running node may have to wait for: only what the table of `docs/design.md` says.
+//! What each thread of a running node may have to wait for: only what the table of `docs/internals/design.md` says.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -17,7 +17,7 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const THINGS: [(&str, &str); 9] = [
     (".watermark", "watermark file"),
     ("/state/watermarks", "watermark file"),
-    (".witness", "witness"),
+    (".witness", "boot record"),
     ("/state/db", "database"),
     (".log>", "standard error"),
     ("/proc", "kernel"),
@@ -46,9 +46,9 @@ fn thing(call: &Call) -> Option<String> {
 
 /// By the beginning of a thread's name: what it may wait for.
 fn table() -> BTreeMap<String, BTreeSet<String>> {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/design.md");
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/internals/design.md");
     let page = fs::read_to_string(page).unwrap();
-    let (_, section) = page.split_once("## What a running node waits for").unwrap();
+    let (_, section) = page.split_once("## What a running cosigner waits for").unwrap();
     let rows = section.lines().skip_while(|line| !line.starts_with("| `"));
     let mut table = BTreeMap::new();
     for row in rows.take_while(|line| line.starts_with("| `")) {

@@ -17,7 +17,7 @@ from verdict import Blocks, ranges
 LONGEST_MOVE = 60  # Seconds between the old signer's last vote and the first new one.
 PRECOMMIT = 3  # A step.
 YES = (r"\[y/N\] $", "y")
-PASSPHRASE = (r"(Passphrase|again).*: $", "a passphrase for one day")
+PASSPHRASE = (r"(Passphrase|Repeat the passphrase).*: $", "a passphrase for one day")
 
 @dataclass
 class Task:
@@ -187,17 +187,17 @@ def change_setting(day):
 def admit(day, newcomers, proposal):
     """`proposal` makes the command from the lines of the new machines."""
     first, *others = day.members
-    invitation = re.search(r"cosigner-1-\S+", day.type(first, quote("shares", "cosigner invite")))[0]
+    invitation = re.search(r"cosigner-1-\S+", day.type(first, quote("membership", "cosigner invite")))[0]
     joins, lines, numbers = [], [], []
     for host in newcomers:
-        joins.append(day.open(host, quote("shares", "cosigner join", {"10.0.0.14": host.address, "INVITATION": invitation})))
+        joins.append(day.open(host, quote("membership", "cosigner join", {"10.0.0.14": host.address, "INVITATION": invitation})))
         line, number = joins[-1].expect(r"line +(.+)\nnumber +(.+)\n").groups()
         lines.append(line)
-        numbers.append((rf"Type the number that {host.address}:2222 .*: $", number))
+        numbers.append((rf"Type the verification code .* that {host.address}:2222 .*: $", number))
     day.type(first, proposal(lines), *numbers)
     for host in others:
         day.look(host)
-        day.type(host, quote("shares", "cosigner approve"), *numbers)
+        day.type(host, quote("membership", "cosigner approve"), *numbers)
     for host, join in zip(newcomers, joins):
         day.note(f"\n(`join` on {host.name} goes on)\n")
         join.finish()
@@ -206,15 +206,15 @@ def admit(day, newcomers, proposal):
 
 def grow(day):
     admit(day, [day.hosts[4], day.hosts[5]], lambda lines: quote(
-        "shares", "--add ", {"--add '10.0.0.14:2222 sha256:…'": " ".join(f"--add '{line}'" for line in lines)}))
+        "membership", "--add ", {"--add '10.0.0.14:2222 sha256:…'": " ".join(f"--add '{line}'" for line in lines)}))
     day.until_shared(3)
 
 def shrink(day):
     first, second, third, *leaving = day.members
-    day.type(first, quote("shares", "--remove", {"--remove 4": "--remove 4 --remove 5"}), YES)
+    day.type(first, quote("membership", "--remove", {"--remove 4": "--remove 4 --remove 5"}), YES)
     for host in (second, third, leaving[1]):
         day.look(host)
-        day.type(host, quote("shares", "cosigner approve"), YES)
+        day.type(host, quote("membership", "cosigner approve"), YES)
     wait_until("the two have left", lambda: [host.name for host in (first, second, third)
                                              if len(status(host)["members"]) > 3 or status(host).get("change")], 120)
     for host in leaving:
@@ -257,7 +257,7 @@ def clear_backlogs(day):
         raise Stuck("a node still has a connection of a vanished address")
 
 def replace(day):
-    admit(day, [day.hosts[6]], lambda lines: quote("shares", "--replace", {"10.0.0.13:2222 sha256:…": lines[0]}))
+    admit(day, [day.hosts[6]], lambda lines: quote("membership", "--replace", {"10.0.0.13:2222 sha256:…": lines[0]}))
     day.until_shared(2)
 
 def renew_certificate(day):
@@ -266,8 +266,8 @@ def renew_certificate(day):
     number = re.search(r"number +(.+)\n", day.type(first, quote("operation", "--certificate"), YES))[1]
     for host in others:
         day.look(host)
-        day.type(host, quote("shares", "cosigner approve"), (r"Type the number .*: $", number))
-    wait_until("it has started anew", lambda: "reload: in force" not in log_since(first, logged))
+        day.type(host, quote("membership", "cosigner approve"), (r"Type the verification code .*: $", number))
+    wait_until("it has started anew", lambda: "reload: applied" not in log_since(first, logged))
     day.until_shared(2)
 
 def change_address(day):
@@ -283,7 +283,7 @@ def change_address(day):
         it["address"] == "10.77.0.99:2222" and it["connected"] for it in said["members"]))
 
 def renew_shares(day):
-    day.type(day.members[0], quote("shares", "cosigner reshare"))
+    day.type(day.members[0], quote("membership", "cosigner reshare"))
 
 def back_up(day):
     if not status(day.members[0]).get("backup_obsolete"):
@@ -298,7 +298,7 @@ def restore(day):
     host.stop()
     day.chore(host, "rm -r /var/lib/cosigner && find /run/cosigner -mindepth 1 -delete")
     said = day.type(host, quote("backups", "cosigner restore", {"cosigner-2.backup": "last.backup"}),
-                    PASSPHRASE, (r"continue: $", "restore"))
+                    PASSPHRASE, (r"confirm: $", "restore"))
     if "the backup is current" not in said:
         raise Stuck(f"the backup is not current:\n{said}")
     day.enable(host)

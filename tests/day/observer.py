@@ -12,8 +12,8 @@ from tools import NO_ANSWER, get
 # `uptime` is that of the member's process. `concerns` leaves out missed votes, which stay for 100 heights.
 Reading = namedtuple("Reading", "began ended member pid uptime surface well concerns text")
 # Lines of the page that tell of nothing wrong.
-FACTS = (" ", "all is well", "the cluster can lose")
-MISSED_VOTES = re.compile(r"^\w*missed\w*\b|of the last \d+ \w+ missed")
+FACTS = (" ", "all is well", "the cluster can lose", "no redundancy left")
+MISSED_VOTES = re.compile(r"^\w*missed\w*\b|of the last \d+ \w+ were missed")
 
 def page(machine):
     text = get(machine.ops, "/")[1]

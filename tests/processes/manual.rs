@@ -90,7 +90,7 @@ fn prepared() -> (Machines, Asker) {
     assert_eq!(backup.permissions().mode() & 0o77, 0, "a backup holds a share");
     let start = page.take("chown");
     for machine in COSIGNERS {
-        assert!(machines.run(machine, &start).contains("is fit to start"));
+        assert!(machines.run(machine, &start).contains("is ready to start"));
     }
     COSIGNERS.iter().for_each(|machine| machines.wait_for_begin(machine));
     (machines, validator)
@@ -219,9 +219,9 @@ fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certifica
     let moved =
         page.take("sudo -u cosigner cosigner member address").replace("10.0.0.99", "10.0.0.12");
     machines.wait_linked("10.0.0.12");
-    assert!(machines.run("10.0.0.12", &moved).contains("All members reach this one"));
+    assert!(machines.run("10.0.0.12", &moved).contains("All cosigners now use"));
     let said = machines.run_typing("10.0.0.12", &page.take(PROPOSE), "y\n");
-    let approve = page::block("docs/shares.md", APPROVE);
+    let approve = page::block("docs/membership.md", APPROVE);
     for machine in ["10.0.0.11", "10.0.0.13"] {
         machines.run_typing(machine, &approve, shown(&said, "number"));
     }
@@ -231,20 +231,17 @@ fn one_cosigner_after_the_other_is_upgraded_and_gets_a_new_address_and_certifica
 }
 
 #[test]
-#[ignore = "needs curl; step: tools"]
 fn the_first_command_of_each_alert_answers() {
     let (mut machines, _validator) = set_up();
     let mut page = Page::open("docs/alerts.md");
-    for _ in 0..9 {
-        let status = page.take("sudo -u cosigner cosigner status");
-        assert!(machines.run("10.0.0.12", &status).contains("2-of-3"));
-    }
+    let status = page.take("sudo -u cosigner cosigner status");
+    assert!(machines.run("10.0.0.12", &status).contains("2-of-3"));
 }
 
 #[test]
 fn shares_are_renewed_and_a_threshold_changed_while_the_cluster_signs() {
     let (mut machines, mut validator) = set_up();
-    let mut page = Page::open("docs/shares.md");
+    let mut page = Page::open("docs/membership.md");
     let renew = page.take(RESHARE);
     assert!(machines.run("10.0.0.12", &renew).contains("2-of-3, generation 2"));
     assert_signs_after(&mut validator, LAST);
@@ -370,7 +367,7 @@ fn keys_of_berachain_and_gno_land_are_split() {
 #[test]
 #[ignore = "needs jq; step: tools"]
 fn a_signer_is_tested_in_ci() {
-    let (mut machines, mut page) = (Machines::new(), Page::open("docs/conformance.md"));
+    let (mut machines, mut page) = (Machines::new(), Page::open("docs/reference/conformance.md"));
     key::write_throwaway(&machines.path("desk", "root/key.json"));
     machines.run("desk", &page.take("cosigner init"));
     assert!(
@@ -383,7 +380,7 @@ fn a_signer_is_tested_in_ci() {
 /// Gives a whole key to each cosigner, and waits until all of them serve its chain.
 fn name_on_all(machines: &mut Machines, command: &str) {
     let reports = ["10.0.0.12", "10.0.0.13", "desk"].map(|machine| machines.run(machine, command));
-    assert!(reports[2].contains("All members have the key"), "{reports:#?}");
+    assert!(reports[2].contains("All cosigners have the key"), "{reports:#?}");
     // They start anew one after the other.
     for machine in ["10.0.0.12", "10.0.0.13", "desk"] {
         machines.wait_serving(machine, "juno-1");
@@ -520,7 +517,7 @@ fn reach_kms(machines: &mut Machines, machine: &'static str) -> KmsFault {
 
 #[test]
 fn peer_ids_are_printed_and_made() {
-    let (mut page, mut machines) = (Page::open("docs/validators.md"), Machines::new());
+    let (mut page, mut machines) = (Page::open("docs/nodes.md"), Machines::new());
     machines.write("10.0.0.1", "root/.simapp/config/node_key.json", &identity());
     let id = machines.run("10.0.0.1", &page.take("cosigner peer-id --node-key"));
     assert!(id.contains("12D3KooW"), "{id}");
@@ -541,12 +538,14 @@ fn identity() -> String {
 #[test]
 #[ignore = "needs openssl; step: tools"]
 fn certificates_for_grpc_are_taken() {
-    let (mut page, mut machines) = (Page::open("docs/signer-service.md"), Machines::new());
+    let (mut page, mut machines) =
+        (Page::open("docs/reference/signer-service.md"), Machines::new());
     let certificate = page.take("openssl req");
     let caller = machines.run("10.0.0.1", &page.take("openssl req"));
     let hash = caller.lines().find_map(|line| line.strip_suffix("  -")).unwrap();
     // A home for this service alone, as the page has it made by hand.
-    let service = page::block("docs/signer-service.md", "[service]\nlisten = \"10.0.0.11:2224\"");
+    let service =
+        page::block("docs/reference/signer-service.md", "[service]\nlisten = \"10.0.0.11:2224\"");
     let service = service.replace("10.0.0.11:2224", "127.0.0.1:0").replace("c11a26c2…", hash);
     let (before, after) = service.split_once("key = { backend").unwrap();
     let after = after.split_once('\n').unwrap().1;
@@ -608,7 +607,7 @@ fn a_key_moves_in_from_horcrux() {
     }
     let said = COSIGNERS.map(|machine| machines.run(machine, &import));
     assert!(
-        said[0].contains("member 2 has no shard yet") && said[2].contains("2-of-3"),
+        said[0].contains("cosigner 2 has not imported the key yet") && said[2].contains("2-of-3"),
         "{said:?}"
     );
     for machine in COSIGNERS {
@@ -698,24 +697,19 @@ fn a_key_moves_to_other_cosigners_and_back_to_its_node() {
     assert!(said.contains(&(LAST + 2).to_string()), "{said}");
 }
 
-/// Runs a command that names no home, where the packaged home is the default.
-fn in_packaged_home(block: &str) -> String {
-    format!("export COSIGNER_HOME=$HOME/../var/lib/cosigner\n{block}")
-}
-
 #[test]
 fn a_chain_is_listed_paused_resumed_and_removed() {
     let (mut machines, mut validator) = set_up();
     let block = |command: &str| {
         let block = page::block("docs/chains.md", &format!("{CHAIN_COMMAND} {command}"));
-        in_packaged_home(&block.replace("osmosis-1", CHAIN))
+        block.replace("osmosis-1", CHAIN)
     };
-    let approve = in_packaged_home(&page::block("docs/migrate/out.md", APPROVE));
+    let approve = page::block("docs/migrate/out.md", APPROVE);
     assert_signs_after(&mut validator, LAST);
     assert!(machines.run("10.0.0.11", &block("list")).contains("3, need 2"));
 
     for (command, outcome) in
-        [("pause", "is paused"), ("resume", "is resumed"), ("remove", "is removed")]
+        [("pause", "is paused"), ("resume", "is resumed"), ("remove", "was removed")]
     {
         machines.run("10.0.0.11", &block(command));
         assert!(machines.run("10.0.0.12", &approve).contains(outcome));
@@ -737,10 +731,10 @@ fn a_chain_moves_out_to_the_key_file_of_its_node() {
     let screen = || fs::read_to_string(&screen).unwrap_or_default();
     wait::until(TIMEOUT, screen, || screen().contains("Waiting"));
 
-    machines.run("10.0.0.12", &in_packaged_home(&page.take(APPROVE)));
+    machines.run("10.0.0.12", &page.take(APPROVE));
     wait::until(TIMEOUT, screen, || screen().contains("The next signer may start now"));
     machines.run("10.0.0.1", &page.take("install"));
-    assert!(screen().contains("is removed from all cosigners"), "{}", screen());
+    assert!(screen().contains("was removed from all cosigners"), "{}", screen());
 
     let state = machines.path("10.0.0.1", "root/.gaia/data/priv_validator_state.json");
     let state: Value = serde_json::from_slice(&fs::read(state).unwrap()).unwrap();
@@ -761,6 +755,6 @@ fn shown<'s>(said: &'s str, word: &str) -> &'s str {
 fn wait_done(machines: &Machines, machine: &str, changes: usize) {
     let log = || fs::read_to_string(machines.path(machine, "log")).unwrap();
     wait::until(Duration::from_secs(120), log, || {
-        log().matches("the approved change is done").count() >= changes
+        log().matches("the approved change is complete").count() >= changes
     });
 }

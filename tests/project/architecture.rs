@@ -1,7 +1,7 @@
 //! The borders of this code base, checked: which module may use which, and that every invariant
 //! has its rows, with code and tests that exist.
 //!
-//! The table here is the architecture document; docs/design.md prints the same one.
+//! The table here is the architecture document; docs/internals/design.md prints the same one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -23,77 +23,69 @@ struct Module {
 const CORE: [Module; 16] = [
     Module {
         name: "types",
-        holds: "chain id, height, round, step and their order, members, threshold (2t ≤ n cannot be made), incarnation",
+        holds: "chain ID, height, round, step, member, threshold and incarnation",
         uses: &[],
     },
-    Module {
-        name: "access",
-        holds: "who may use what is secret: its owner, root, and a group of this process with nobody else in it",
-        uses: &[],
-    },
-    Module {
-        name: "fs",
-        holds: "files that are there whole or not at all, also after a crash",
-        uses: &["types"],
-    },
+    Module { name: "access", holds: "permission checks for secret files", uses: &[] },
+    Module { name: "fs", holds: "atomic, crash-safe file writes", uses: &["types"] },
     Module {
         name: "privval",
-        holds: "a validator's messages ↔ checked fields, canonical sign bytes, raw bytes that can be no vote",
+        holds: "parsing of node requests, canonical sign bytes and raw-bytes checks",
         uses: &["types"],
     },
     Module {
         name: "frost",
-        holds: "RFC 9591 for Ed25519, pure: nonces, shares, aggregate; dealing, in any group",
+        holds: "FROST (RFC 9591) for Ed25519, and share dealing in any group",
         uses: &["types"],
     },
     Module {
         name: "bls",
-        holds: "a share of a BLS12-381 signature, and their sum; pure",
+        holds: "BLS12-381 signature shares and their aggregation",
         uses: &["types", "frost"],
     },
     Module {
         name: "key_share",
-        holds: "a share of a key of either kind: splitting, putting together",
+        holds: "splitting and combining keys",
         uses: &["types", "frost", "bls"],
     },
     Module {
         name: "watermark",
-        holds: "the double-sign rule, pure; the two-slot file; the boot record",
+        holds: "the double-sign rule, the watermark file and the boot record",
         uses: &["access", "fs", "types", "privval"],
     },
     Module {
         name: "protocol",
-        holds: "what a coordinator asks of a member, and the answers",
+        holds: "signing requests and responses between cosigners",
         uses: &["types", "privval", "frost", "bls", "watermark"],
     },
     Module {
         name: "key",
-        holds: "a chain's key as one member holds it",
+        holds: "one cosigner's view of a chain's key",
         uses: &["types", "privval", "frost", "bls", "key_share"],
     },
     Module {
         name: "verified",
-        holds: "signatures that have verified",
+        holds: "verified signatures",
         uses: &["types", "privval", "frost", "key"],
     },
     Module {
         name: "approvals",
-        holds: "approvals for a whole key, and the receipt that a complete set of them makes",
+        holds: "approvals for a whole key",
         uses: &["types", "privval", "protocol"],
     },
     Module {
         name: "state_current",
-        holds: "the verdict on a disk, and the receipt that it is current",
+        holds: "the verdict on a disk",
         uses: &["types", "watermark", "key"],
     },
     Module {
         name: "provenance",
-        holds: "whether a vote on the chain came from these cosigners; pure",
+        holds: "the test for foreign votes",
         uses: &["types", "privval", "watermark"],
     },
     Module {
         name: "participant",
-        holds: "a member's side of a signature: nonces, the rule, shares that wait for their write",
+        holds: "one cosigner's part in a signature",
         uses: &[
             "types",
             "privval",
@@ -110,118 +102,94 @@ const CORE: [Module; 16] = [
     },
     Module {
         name: "recovery",
-        holds: "state recovery: whose answers a member needs, and what it adopts",
+        holds: "the decisions of state recovery",
         uses: &["types", "watermark", "protocol", "state_current", "participant"],
     },
 ];
 
 /// `src/`. Each may use the core, and `privval`, which passes the one of the core on.
 const PROGRAM: [Module; 25] = [
-    Module { name: "backoff", holds: "a pause that doubles with each failure", uses: &[] },
-    Module {
-        name: "wire_text",
-        holds: "texts that other releases interpret, and that must not be reworded",
-        uses: &[],
-    },
+    Module { name: "backoff", holds: "exponential backoff", uses: &[] },
+    Module { name: "wire_text", holds: "fixed strings that other releases parse", uses: &[] },
     Module {
         name: "privval",
-        holds: "the transports of a validator's messages: framing, SecretConnection, noise",
-        uses: &[],
-    },
-    Module { name: "watermark", holds: "state files of other programs, in and out", uses: &[] },
-    Module {
-        name: "store",
-        holds: "sled, and writes that are durable when they return",
+        holds: "node transports: framing, SecretConnection and Noise",
         uses: &[],
     },
     Module {
-        name: "keystore",
-        holds: "identity and shares at rest, sealed to their member list, encrypted or in clear",
-        uses: &["store"],
+        name: "watermark",
+        holds: "import and export of other signers' state files",
+        uses: &[],
     },
+    Module { name: "store", holds: "durable storage in sled", uses: &[] },
+    Module { name: "keystore", holds: "the identity and shares at rest", uses: &["store"] },
     Module {
         name: "raft",
-        holds: "openraft: log, state machine, network, leadership as others see it",
+        holds: "leader election and replication with openraft",
         uses: &["store"],
     },
-    Module {
-        name: "protocol",
-        holds: "all that cosigners say to each other, incarnations signed by their members, misbehaviour; no sockets",
-        uses: &[],
-    },
+    Module { name: "protocol", holds: "all messages between cosigners", uses: &[] },
     Module {
         name: "peer",
-        holds: "links between cosigners: pinned TLS, messages as bytes, Raft's channels",
+        holds: "TLS connections with pinned certificates",
         uses: &["backoff", "protocol"],
     },
     Module {
         name: "custody",
-        holds: "shares made by members that run: of a new key, of one that another program has split, or new ones of a key that signs meanwhile",
+        holds: "DKG, resharing, membership changes and key activation",
         uses: &["wire_text"],
     },
     Module {
         name: "backend",
-        holds: "whole keys: file, PKCS#11, AWS KMS; the receipt of a key in no chain",
+        holds: "whole keys in files, PKCS#11 and AWS KMS",
         uses: &["backoff"],
     },
     Module {
         name: "signing",
-        holds: "requests, coordinator, and the messages of a state recovery: all of a signature but what needs sockets, disks or clocks",
+        holds: "the signing engine, without I/O or clocks",
         uses: &["backoff", "wire_text", "raft", "protocol", "backend"],
     },
-    Module {
-        name: "validator",
-        holds: "one connection to one validator: dial, handshake, answer in order, redial",
-        uses: &["protocol", "signing"],
-    },
+    Module { name: "validator", holds: "the connection to a node", uses: &["protocol", "signing"] },
     Module {
         name: "service",
-        holds: "signatures over gRPC with keys that are in no chain: callers, keys' threads, connections",
+        holds: "the gRPC signer service",
         uses: &["protocol", "peer", "backend"],
     },
     Module {
         name: "history",
-        holds: "the newest votes, and why one was late or missing, from what all members remember",
+        holds: "recent votes, and why they were late or missed",
         uses: &["signing"],
     },
-    Module {
-        name: "rpc",
-        holds: "reads a chain through the RPC of its nodes: commits, the open height, evidence",
-        uses: &["backoff", "history"],
-    },
+    Module { name: "rpc", holds: "the client for a chain's RPC", uses: &["backoff", "history"] },
     Module {
         name: "ops",
-        holds: "findings, and what shows them: the live page, health, status, metrics, log lines",
+        holds: "findings, the status page, metrics and logs",
         uses: &["wire_text", "signing", "history"],
     },
-    Module {
-        name: "localnet",
-        holds: "a cluster and a small validator on this machine, to try them out",
-        uses: &["rpc", "ops"],
-    },
+    Module { name: "localnet", holds: "the demo cluster", uses: &["rpc", "ops"] },
     Module {
         name: "conformance",
-        holds: "a validator's node that asks any signer for what it must sign, and for what it must not",
+        holds: "the conformance test for remote signers",
         uses: &["localnet"],
     },
     Module {
         name: "config",
-        holds: "cosigner.toml and cluster.toml: text, and the checked settings in it",
+        holds: "cosigner.toml and cluster.toml",
         uses: &["backend", "validator", "service", "rpc"],
     },
     Module {
         name: "home",
-        holds: "a home: its paths, modes and lock; opening all of it",
+        holds: "the home directory and its lock",
         uses: &["store", "keystore", "protocol", "custody", "backend", "service", "config"],
     },
     Module {
         name: "rollback",
-        holds: "judges whether a home's disk was rolled back; the only source of writable watermark files",
+        holds: "rollback detection",
         uses: &["store", "history", "config", "home"],
     },
     Module {
         name: "node",
-        holds: "joins sockets, files, clocks and threads; decides nothing about signing",
+        holds: "the running process: sockets, files, clocks and threads",
         uses: &[
             "wire_text",
             "store",
@@ -244,12 +212,12 @@ const PROGRAM: [Module; 25] = [
     },
     Module {
         name: "doctor",
-        holds: "what is unfit about a machine, a disk, a cluster or a chain's watermark; changes nothing",
+        holds: "read-only diagnostics",
         uses: &["protocol", "peer", "validator", "rpc", "ops", "config"],
     },
     Module {
         name: "cli",
-        holds: "the commands, a file each",
+        holds: "the commands",
         uses: &[
             "wire_text",
             "store",
@@ -311,7 +279,7 @@ struct Source {
 }
 
 /// Has the modules, and the invariants with promise and code.
-const DESIGN: &str = "docs/design.md";
+const DESIGN: &str = "docs/internals/design.md";
 
 /// Has the invariants with tests and guards.
 const TESTS: &str = "tests/invariants.md";

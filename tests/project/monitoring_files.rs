@@ -59,9 +59,12 @@ fn alerts() -> Vec<[String; 3]> {
     rules.map(of).collect()
 }
 
+/// A section without a command of its own begins with the last one above the sections.
 #[test]
 fn each_alert_has_a_section_that_begins_with_its_command() {
     let page = text(PAGE);
+    let (introduction, _) = page.split_once("\n### ").unwrap();
+    let common = introduction.rsplit_once("```sh\n").and_then(|(_, block)| block.lines().next());
     let sections: Vec<&str> = page.split("\n### ").skip(1).collect();
     let alerts = alerts();
     for [name, command, runbook] in &alerts {
@@ -70,7 +73,9 @@ fn each_alert_has_a_section_that_begins_with_its_command() {
         let section = sections.iter().find(of_it).unwrap_or_else(|| panic!("{PAGE} lacks {name}"));
         let mut lines = section.lines().skip(1);
         let first = lines.find(|line| !line.is_empty() && !line.starts_with("<!--"));
-        assert_eq!((first, lines.next()), (Some("```sh"), Some(command.as_str())), "{name}");
+        let shown = if first == Some("```sh") { lines.next() } else { common };
+        // The manual leaves out the default home directory.
+        assert_eq!(shown, Some(command.trim_end_matches(" --home /var/lib/cosigner")), "{name}");
     }
     let named: BTreeSet<&str> = alerts.iter().map(|[name, ..]| name.as_str()).collect();
     let described = sections.iter().filter_map(|section| section.lines().next()).collect();

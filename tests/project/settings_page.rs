@@ -1,4 +1,4 @@
-//! docs/settings.md has every setting that `cosigner.toml` takes, with its default, and no other.
+//! docs/reference/settings.md has every setting that `cosigner.toml` takes, with its default, and no other.
 //!
 //! What the program takes is asked of the program: it answers an unknown name with those that it knows, and
 //! `config show` lists the defaults. The page is written by hand; a test that fails says which row to change.
@@ -12,7 +12,7 @@ use cosigner::home::Home;
 
 use crate::code::root;
 
-const PAGE: &str = "docs/settings.md";
+const PAGE: &str = "docs/reference/settings.md";
 
 const ALONE: &str = "[[chain]]\nid = \"c\"\nkey = { backend = \"file\", path = \"k\" }\n";
 const SHARE: &str = "[[chain]]\nid = \"c\"\nkey = { backend = \"threshold\" }\n";

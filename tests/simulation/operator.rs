@@ -38,7 +38,7 @@ impl World {
         self.after(pause, Event::Operate);
     }
 
-    /// Step 5 of docs/shares.md; not always at once.
+    /// Step 5 of docs/membership.md; not always at once.
     fn restart_who_joined(&mut self) {
         for seat in 0..self.seats.len() {
             let Some(pid) = self.seats[seat].process else { continue };

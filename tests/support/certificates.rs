@@ -15,7 +15,7 @@ pub fn certificate(cluster: &Cluster, id: usize, args: &[&str]) -> Result<String
 pub fn next(cluster: &Cluster, id: usize) -> String {
     let said = certificate(cluster, id, &["renew"]).unwrap();
     let line = said.lines().next().unwrap();
-    line.split_once(&format!("member {id}: ")).unwrap().1.to_owned()
+    line.split_once(&format!("cosigner {id}: ")).unwrap().1.to_owned()
 }
 
 pub fn others(id: usize) -> impl Iterator<Item = usize> {

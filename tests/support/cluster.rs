@@ -380,8 +380,8 @@ impl Cluster {
 
     /// Waits until a member says that it waits for exactly these.
     pub fn wait_fenced_for(&self, id: usize, missing: &[usize]) {
-        let names: Vec<String> = missing.iter().map(|id| format!("member {id}")).collect();
-        let end = format!("waiting for {}; start what is down", names.join(", "));
+        let names: Vec<String> = missing.iter().map(|id| format!("cosigner {id}")).collect();
+        let end = format!("waiting for {}; start any cosigner that is offline", names.join(", "));
         let waits = || self.fenced(id).is_some_and(|line| line.ends_with(&end));
         wait::until(TIMEOUT, || format!("member {id} to be fenced, {end}"), waits);
     }

@@ -1,4 +1,4 @@
-//! Members that join a cluster, and leave it, while it signs: the steps of docs/shares.md.
+//! Members that join a cluster, and leave it, while it signs: the steps of docs/membership.md.
 
 use super::cli::told;
 use super::wait::TIMEOUT;
@@ -35,7 +35,7 @@ pub fn reshare(cluster: &Cluster, id: usize, args: &[&str]) -> Result<String, St
 /// The same where other operators have yet to agree, which is no failure: all that it says.
 pub fn waits(cluster: &Cluster, id: usize, args: &[&str]) -> String {
     let said = told(cluster.home(id), &[&["reshare"], args].concat(), "");
-    assert!(said.contains("No shares have changed") && !said.contains("refuses"), "{said}");
+    assert!(said.contains("No shares have changed") && !said.contains("refused"), "{said}");
     said
 }
 
@@ -44,7 +44,10 @@ pub fn all_reshare(cluster: &Cluster, ids: &[usize], args: &[&str]) -> String {
     let (last, others) = ids.split_last().unwrap();
     for id in others {
         let said = waits(cluster, *id, args);
-        let waits = ["waits for its own operator", "run the same command on one that keeps"];
+        let waits = [
+            "has approved. Now run the same command on",
+            "Run the same command on a cosigner that keeps",
+        ];
         assert!(waits.iter().any(|why| said.contains(why)), "{said}");
     }
     reshare(cluster, *last, args).unwrap()

@@ -23,7 +23,7 @@ const DENIALS: [&str; 4] = ["regression", "conflicting data", "no SignBytes foun
 
 /// Why a request fails if some cosigners deny it and those that are down might not. A request that
 /// fails for want of an answer has another text.
-const TOO_FEW_AGREED: &str = "too few members could sign";
+const TOO_FEW_AGREED: &str = "too few cosigners could sign";
 
 /// The reason codes with which a cosigner reports that it cannot get a signature.
 const CANNOT_SIGN: [&str; 6] = [

@@ -7,7 +7,7 @@ use super::cluster::Cluster;
 use super::wait::{self, TIMEOUT};
 
 pub fn waits(home: &Path) -> bool {
-    told(home, &["state", "show"], "").contains("before `cosigner begin`")
+    told(home, &["state", "show"], "").contains("until you activate the key with `cosigner begin`")
 }
 
 /// Its state recovery has ended.

@@ -10,16 +10,18 @@ use crate::types::{Algorithm, MemberId, MemberIdError, PublicKey, Threshold};
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrostError {
     /// No randomness, so no nonces. There is no fallback.
-    #[error("no randomness from the system, so no nonces were made: {0}")]
+    #[error("cannot generate nonces, because the system's random number generator failed: {0}")]
     Randomness(String),
     /// The bytes are no signing share: not below the group order.
-    #[error("the signing share is not a scalar below the group order; is this the right file?")]
+    #[error(
+        "the signing share is not a scalar below the group order. Check that this is the right file"
+    )]
     ShareNotCanonical,
     /// The signing share is zero.
-    #[error("the signing share is zero; is this the right file?")]
+    #[error("the signing share is zero. Check that this is the right file")]
     ShareIsZero,
     /// The key is of another kind than the shares, or of one that cannot be split.
-    #[error("this is no key of the kind that the shares are of, but {0}")]
+    #[error("the key type {0} does not match the type of the shares")]
     NotEd25519(Algorithm),
     /// A point that must not be calculated with (RFC 9591 §3.1, `DeserializeElement`).
     #[error("the {kind} {fault}")]
@@ -30,13 +32,13 @@ pub enum FrostError {
         fault: PointFault,
     },
     /// A signing package needs signers.
-    #[error("a signing package without signers")]
+    #[error("the signing package has no signers")]
     NoSigners,
     /// The commitments cancel out. They were chosen so.
-    #[error("the group commitment is the identity; the commitments were not made at random")]
+    #[error("the group commitment is the identity, so the commitments were not generated randomly")]
     GroupCommitmentIsIdentity,
     /// The package is about others.
-    #[error("member {member} is none of the signers {signers:?}")]
+    #[error("cosigner {member} is not one of the signers {signers:?}")]
     NotASigner {
         /// Who was looked for.
         member: MemberId,
@@ -45,7 +47,7 @@ pub enum FrostError {
     },
     /// The package holds another commitment for this member than the nonces have.
     #[error(
-        "the package names commitment {} for member {member}, the nonces have {}",
+        "the signing package has commitment {} for cosigner {member}, but the nonces have {}",
         hex::encode(named.0),
         hex::encode(own.0)
     )]
@@ -58,7 +60,9 @@ pub enum FrostError {
         own: Box<RawCommitment>,
     },
     /// The shares are not exactly those of the package's signers.
-    #[error("the shares are not those of the signers: missing {missing:?}, foreign {foreign:?}")]
+    #[error(
+        "the signature shares do not match the signers: missing {missing:?}, unexpected {foreign:?}"
+    )]
     WrongSigners {
         /// Signers without a share.
         missing: BTreeSet<MemberId>,
@@ -66,7 +70,7 @@ pub enum FrostError {
         foreign: BTreeSet<MemberId>,
     },
     /// A signer whose share cannot be checked.
-    #[error("no verifying share is known for {0:?}; the member list is incomplete")]
+    #[error("the member list is incomplete: it has no verifying share for {0:?}")]
     NoVerifyingShare(BTreeSet<MemberId>),
     /// These members sent shares that do not verify, and all others sent shares that do.
     #[error("invalid signature shares from {culprits:?}")]
@@ -77,8 +81,8 @@ pub enum FrostError {
     /// Every share verifies, their sum does not: the verifying shares do not belong to the key, or
     /// the signers are fewer than its threshold.
     #[error(
-        "each share is valid but the signature is not: fewer signers than the threshold, \
-         or a member list of another key"
+        "every share is valid, but the signature is not. Either there are fewer signers than the \
+         threshold, or the member list belongs to another key"
     )]
     InvalidAggregate,
     /// The signature does not verify.
@@ -145,7 +149,7 @@ impl fmt::Display for PointKind {
             Self::VerifyingShare => "verifying share",
             Self::HidingCommitment => "hiding nonce commitment",
             Self::BindingCommitment => "binding nonce commitment",
-            Self::DealtCommitment => "commitment of a dealing",
+            Self::DealtCommitment => "DKG commitment",
         })
     }
 }
@@ -153,7 +157,7 @@ impl fmt::Display for PointKind {
 impl fmt::Display for PointFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::NotOnCurve => "is not a point of the curve",
+            Self::NotOnCurve => "is not a point on the curve",
             Self::NotCanonical => "is not encoded canonically",
             Self::Identity => "is the identity",
             Self::Torsion => "is not of prime order",
@@ -165,10 +169,10 @@ impl fmt::Display for PointFault {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DealError {
     /// One share would be the whole key.
-    #[error("a 1-of-1 key has nothing to split; use it as a key file")]
+    #[error("a 1-of-1 key cannot be split. Use it as a key file")]
     WholeKey,
     /// No randomness.
-    #[error("no randomness from the system, so the key was not split: {0}")]
+    #[error("the key was not split, because the system's random number generator failed: {0}")]
     Randomness(String),
     /// More members than ids.
     #[error(transparent)]
@@ -177,19 +181,26 @@ pub enum DealError {
     #[error("the key could not be split: {0}")]
     Sharing(vsss_rs::Error),
     /// Commitments of the wrong number, to another base point, or to another secret.
-    #[error("the commitments to the split are not those of public key {public_key:?}")]
+    #[error("the commitments of the split do not match public key {public_key:?}")]
     Commitments {
         /// The key that was to be split.
         public_key: PublicKey,
     },
     /// The polynomial's coefficients are not random: each share might be the whole key.
-    #[error("the system's random numbers repeat or are zero; do not use this machine for keys")]
+    #[error(
+        "the system's random number generator returned repeated values or zeros. Do not use this \
+         machine for keys"
+    )]
     NotRandom,
     /// A share is not where the commitments say, missing, or not the member's public share.
-    #[error("the share of member {0} does not fit its commitments; nothing was written, try again")]
+    #[error(
+        "the share of cosigner {0} does not match its commitments. Nothing was written. Try again"
+    )]
     Share(MemberId),
     /// These members, who are enough, cannot sign.
-    #[error("members {signers:?} could not sign together; nothing was written, try again: {error}")]
+    #[error(
+        "cosigners {signers:?} could not sign together: {error}. Nothing was written. Try again"
+    )]
     Subset {
         /// Who.
         signers: Vec<MemberId>,
@@ -202,13 +213,16 @@ pub enum DealError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DkgError {
     /// No randomness.
-    #[error("no randomness from the system, so nothing was dealt: {0}")]
+    #[error("no shares were generated, because the system's random number generator failed: {0}")]
     Randomness(String),
     /// Coefficients that repeat, or secrets that cancel out.
-    #[error("the random numbers repeat or cancel out; do not use this machine for keys")]
+    #[error("the random numbers repeat or cancel out. Do not use this machine for keys")]
     NotRandom,
     /// Not as many receivers as the threshold says, or only one.
-    #[error("{t}-of-{n} is not for members {receivers:?}", t = threshold.t(), n = threshold.n())]
+    #[error(
+        "a {t}-of-{n} threshold is not valid for cosigners {receivers:?}",
+        t = threshold.t(), n = threshold.n()
+    )]
     Receivers {
         /// The threshold.
         threshold: Threshold,
@@ -216,13 +230,16 @@ pub enum DkgError {
         receivers: BTreeSet<MemberId>,
     },
     /// Too few holders of the key, or of another one.
-    #[error("the shares of members {0:?} are not those of the key")]
+    #[error("the shares of cosigners {0:?} do not reconstruct the key")]
     NotTheKey(BTreeSet<MemberId>),
     /// The plan has no such dealer, or it has another share.
-    #[error("member {0} has nothing to deal here")]
+    #[error("cosigner {0} has no share to contribute to this operation")]
     NotADealer(MemberId),
     /// Not exactly the dealers of the plan.
-    #[error("nothing was dealt by members {missing:?}, and members {foreign:?} are no dealers")]
+    #[error(
+        "contributions are missing from cosigners {missing:?}, and were not expected from \
+         cosigners {foreign:?}"
+    )]
     WrongDealers {
         /// Dealers from which nothing has come.
         missing: BTreeSet<MemberId>,
@@ -230,7 +247,7 @@ pub enum DkgError {
         foreign: BTreeSet<MemberId>,
     },
     /// These dealers cheat, or their machines do.
-    #[error("{}", culprits.iter().map(|(member, fault)| format!("member {member} {fault}")).collect::<Vec<_>>().join("; "))]
+    #[error("{}", culprits.iter().map(|(member, fault)| format!("cosigner {member} {fault}")).collect::<Vec<_>>().join("; "))]
     Invalid {
         /// What each has done.
         culprits: BTreeMap<MemberId, DkgFault>,
@@ -241,18 +258,18 @@ pub enum DkgError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DkgFault {
     /// Commitments of another number.
-    #[error("has dealt for another threshold")]
+    #[error("sent a contribution for a different threshold")]
     Threshold,
     /// A commitment that must not be calculated with.
-    #[error("has sent a false commitment: {0}")]
+    #[error("sent an invalid commitment: {0}")]
     Point(FrostError),
     /// The constant term is not its weighted share.
-    #[error("has not dealt its own share of the key")]
+    #[error("contributed something other than its own share of the key")]
     NotItsShare,
     /// Its proof does not hold.
-    #[error("does not prove that it knows the secret that it deals")]
+    #[error("did not prove that it knows the secret behind its contribution")]
     Proof,
     /// A secret part that its commitments contradict.
-    #[error("has sent a part that does not fit its commitments")]
+    #[error("sent a contribution that does not match its commitments")]
     Part,
 }

@@ -28,10 +28,10 @@ pub enum CanonicalError {
     #[error("the sign bytes are not in canonical form")]
     NotCanonical,
     /// The type is none of prevote 1, precommit 2, proposal 32.
-    #[error("sign bytes of unknown type {0}")]
+    #[error("the sign bytes have the unknown type {0}")]
     Type(u64),
     /// A hash has a length other than 0 or 32.
-    #[error("a hash of {0} bytes in sign bytes")]
+    #[error("the sign bytes contain a hash with an invalid length of {0} bytes")]
     HashLength(usize),
     /// Height or round out of range.
     #[error(transparent)]

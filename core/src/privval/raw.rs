@@ -59,34 +59,35 @@ pub struct RawAllowed(Bytes);
 pub enum RawRefused {
     /// The chain does not want it.
     #[error(
-        "raw bytes are not signed: they could be those of a conflicting vote \
-         (raw_bytes = \"{configured}\" for this chain)"
+        "raw bytes are not signed, because they could encode a conflicting vote (raw_bytes = \
+         \"{configured}\" for this chain)"
     )]
     Off {
         /// What the chain's settings say.
         configured: RawBytes,
     },
     /// It could be a vote, a proposal or an extension.
-    #[error("these bytes decode as a {0}: they are never signed as raw bytes")]
+    #[error("these bytes decode as a {0}, so they are never signed as raw bytes")]
     Consensus(&'static str),
     /// Bytes as they are that say of themselves that they are Celestia's.
     #[error(
-        "these bytes begin as those of Celestia's SignRawBytes do, and were not asked for as such"
+        "these bytes start with Celestia's SignRawBytes prefix, but were not sent in a \
+         SignRawBytes request"
     )]
     CelestiaPrefix,
     /// Celestia signs nothing without a name, and no empty bytes.
     #[error("{0} cannot be empty")]
     Empty(&'static str),
     /// Too much of it.
-    #[error("{found} raw bytes, at most {MAX_RAW_BYTES} are signed")]
+    #[error("the request has {found} raw bytes, but the limit is {MAX_RAW_BYTES}")]
     TooLong {
         /// Length found, in bytes.
         found: usize,
     },
     /// The chain does not want v2's extensions without replay protection.
     #[error(
-        "vote extensions without replay protection (CometBFT v2) are not signed for this chain: \
-         they need privval_version = \"v2\" and non_rp_extensions = true"
+        "vote extensions without replay protection (CometBFT v2) are not signed for this chain. To \
+         sign them, set privval_version = \"v2\" and non_rp_extensions = true"
     )]
     NonRpExtensions,
 }
@@ -216,7 +217,7 @@ fn check(bytes: &[u8]) -> Result<(), RawRefused> {
     } else if proto::CanonicalVoteExtension::decode(body).is_ok() {
         "canonical vote extension"
     } else {
-        "length-delimited protobuf message, as votes are"
+        "length-delimited protobuf message (the format of a vote)"
     }))
 }
 

@@ -87,13 +87,13 @@ pub enum ReplyError {
     #[error("the extension's signature is missing")]
     ExtensionSignatureMissing,
     /// CometBFT stops for good on an extension signature on a prevote or nil precommit.
-    #[error("an extension's signature where none was asked for")]
+    #[error("the reply has an extension signature that was not requested")]
     ExtensionSignatureUnasked,
     /// CometBFT v2 stops for good if either signature of an extension is missing.
     #[error("the signature of the extension without replay protection is missing")]
     NonRpSignatureMissing,
     /// Nobody asked for a signature over raw bytes.
-    #[error("a signature of an extension without replay protection where none was asked for")]
+    #[error("the reply has an unrequested signature for an extension without replay protection")]
     NonRpSignatureUnasked,
 }
 

@@ -47,7 +47,7 @@ pub enum Request {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
     /// It does not decode. Its sender is not a validator, or the stream is out of step: close it.
-    #[error("a message that is not of CometBFT's privval protocol: {0}")]
+    #[error("the message is not a valid CometBFT privval message: {0}")]
     Malformed(#[from] prost::DecodeError),
     /// It decodes, and what it says cannot be signed.
     #[error("{kind} request refused: {reason}")]
@@ -66,10 +66,10 @@ pub enum InvalidRequest {
     #[error(transparent)]
     ChainId(#[from] ChainIdError),
     /// A vote request without a vote.
-    #[error("the request holds no vote")]
+    #[error("the request contains no vote")]
     MissingVote,
     /// A proposal request without a proposal.
-    #[error("the request holds no proposal")]
+    #[error("the request contains no proposal")]
     MissingProposal,
     /// Only votes are signed as votes.
     #[error("vote type {0} is neither 1 (prevote) nor 2 (precommit)")]
@@ -87,7 +87,7 @@ pub enum InvalidRequest {
     #[error("proof-of-lock round {0} is less than -1")]
     PolRound(i32),
     /// CometBFT panics on hashes of other lengths.
-    #[error("a {what} of {found} bytes, where 0 or {expected} are allowed")]
+    #[error("the {what} has {found} bytes, but must have 0 or {expected}")]
     Length {
         /// Which field.
         what: &'static str,
@@ -104,16 +104,16 @@ pub enum InvalidRequest {
     NotText(&'static str),
     /// CometBFT v2 signs these as they are, so that they could be a vote of this or another chain.
     #[error(
-        "vote extensions without replay protection (CometBFT v2) are not signed; \
-         use an application that does not return any, or set privval_version = \"v2\" and \
+        "vote extensions without replay protection (CometBFT v2) are not signed. Use an \
+         application that does not return them, or set privval_version = \"v2\" and \
          non_rp_extensions = true for this chain"
     )]
     NonRpExtension,
     /// The chain signs extensions without replay protection, and not these bytes.
-    #[error("a vote extension without replay protection: {0}")]
+    #[error("cannot sign a vote extension without replay protection: {0}")]
     RawRefused(#[from] RawRefused),
     /// CometBFT gossips no longer ones.
-    #[error("a vote extension of {found} bytes, at most {MAX_EXTENSION_BYTES} are signed")]
+    #[error("the vote extension has {found} bytes, but the limit is {MAX_EXTENSION_BYTES}")]
     ExtensionTooLong {
         /// Its length in bytes.
         found: usize,
@@ -253,8 +253,8 @@ fn raw(request: proto::SignBytesRequest) -> Result<Request, InvalidRequest> {
         return Ok(Request::Raw { chain: None, message: RawMessage::Plain(value) });
     }
     let text = |what, bytes| String::from_utf8(bytes).map_err(|_| InvalidRequest::NotText(what));
-    let chain = Some(chain(text("the chain id", value)?)?);
-    let unique_id = text("the unique id", unique_id)?;
+    let chain = Some(chain(text("the chain ID", value)?)?);
+    let unique_id = text("the unique ID", unique_id)?;
     Ok(Request::Raw { chain, message: RawMessage::Celestia { raw_bytes, unique_id } })
 }
 

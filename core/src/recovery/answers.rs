@@ -46,8 +46,9 @@ pub enum PassedOver {
     /// It reports a height further above that on this disk than a height may jump. The member may
     /// be dishonest.
     #[error(
-        "it reports that chain {chain} has signed at {reported}, further above this disk's {own} than a height may jump; \
-         if that is true, stop this cosigner and run `cosigner state raise`"
+        "it reports that chain {chain} has signed at {reported}, which exceeds the allowed height \
+         jump from this disk's {own}. If the report is correct, stop this cosigner and run \
+         `cosigner state raise --height H`"
     )]
     TooFar {
         /// The chain.
@@ -59,7 +60,8 @@ pub enum PassedOver {
     },
     /// It reports more chains than a cluster has. The member may be dishonest.
     #[error(
-        "it reports {reported} chains and keys that this disk does not know; at most {most} are accepted"
+        "it reports {reported} chains and keys that are unknown to this cosigner, but the limit is \
+         {most}"
     )]
     TooMany {
         /// How many it reports.
@@ -69,7 +71,9 @@ pub enum PassedOver {
     },
     /// No answer knows the chain, so the content of the unreadable file is lost.
     #[error(
-        "it does not know chain {chain} either, whose watermark cannot be read here: stop this cosigner and run `cosigner state raise`"
+        "it has no watermark for chain {chain}, and this cosigner's own is unreadable. Stop this \
+         cosigner and run `cosigner state raise --height H` with a height that the chain has not \
+         reached"
     )]
     Ignorant {
         /// The chain.
@@ -77,16 +81,21 @@ pub enum PassedOver {
     },
     /// Another machine has taken the place of the one that has answered, and this disk does not know it.
     #[error(
-        "its machine was replaced, as the others know, and must not run any more: the new one has the certificate {certificate}. Compare \
-         that with `cosigner certificate show --former` on another member, and run `cosigner certificate accept` here. Put its address into \
-         cluster.toml, if it has another"
+        "the other cosigners report that its machine was replaced, so the old machine must not run \
+         again. The new machine's fingerprint is {certificate}. Compare it with \
+         `cosigner certificate show --former` on another cosigner, then run \
+         `cosigner certificate accept ID CERTIFICATE` here. If the address has changed, update \
+         cluster.toml"
     )]
     Replaced {
         /// The certificate of the new machine.
         certificate: CertificatePin,
     },
     /// Another process of that member has begun a later incarnation.
-    #[error("it answers as incarnation {reported}, but another process of it has begun {known}")]
+    #[error(
+        "it answered as incarnation {reported}, but another process with its member ID has started \
+         incarnation {known}"
+    )]
     Superseded {
         /// The incarnation that has answered.
         reported: Incarnation,

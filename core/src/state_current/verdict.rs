@@ -48,8 +48,8 @@ impl fmt::Display for Rollback {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Recorded => f.write_str(
-                "a start or a command has found that it was put back, or that a copy of this home \
-                 has run, and the others have not answered since",
+                "an earlier start or command found that the disk was rolled back or that a copy of \
+                 this home directory has run, and state recovery has not completed since",
             ),
             Self::Contradicted(why) => why.fmt(f),
             Self::Watermarks(chains) => {

@@ -15,16 +15,16 @@ pub struct ChainId(String);
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainIdError {
     /// CometBFT has no chain without a name.
-    #[error("the chain id is empty")]
+    #[error("the chain ID is empty")]
     Empty,
     /// Longer than `types/genesis.go` allows.
-    #[error("the chain id is {bytes} bytes long, CometBFT allows {MAX_BYTES}")]
+    #[error("the chain ID is {bytes} bytes long, but CometBFT allows at most {MAX_BYTES}")]
     TooLong {
         /// Length in bytes of what was given.
         bytes: usize,
     },
     /// Control characters would garble logs and terminals.
-    #[error("the chain id holds a control character")]
+    #[error("the chain ID contains a control character")]
     ControlCharacter,
 }
 
@@ -36,7 +36,8 @@ pub enum TypedChainIdError {
     Invalid(#[from] ChainIdError),
     /// What a copy has brought along.
     #[error(
-        "the chain id {id:?} {found}: write it exactly as it stands in the genesis file, without quotes"
+        "the chain ID {id:?} {found}. Write it exactly as it appears in the genesis file, without \
+         quotes"
     )]
     Copied {
         /// What was given.
@@ -72,11 +73,12 @@ impl ChainId {
         let found = if id.starts_with(QUOTES) || id.ends_with(QUOTES) {
             "has quotes around it".to_owned()
         } else if id.trim() != id {
-            "has a space or line end around it".to_owned()
+            "has leading or trailing whitespace".to_owned()
         } else if let Some(odd) = id.chars().find(|c| is_lookalike(*c)) {
             let code = u32::from(odd);
             format!(
-                "has the character U+{code:04X}, which looks like another one or cannot be seen"
+                "contains the character U+{code:04X}, which is invisible or looks like another \
+                 character"
             )
         } else {
             return Ok(Self::new(id)?);
@@ -117,9 +119,9 @@ mod tests {
         for (id, says) in [
             ("\"c-1\"", "quotes"),
             ("'c-1'", "quotes"),
-            ("c-1 ", "a space"),
-            ("\u{a0}c-1", "a space"),
-            ("c-1\n", "line end"),
+            ("c-1 ", "whitespace"),
+            ("\u{a0}c-1", "whitespace"),
+            ("c-1\n", "whitespace"),
             ("c-1\u{200b}", "U+200B"),
             ("c\u{2011}1", "U+2011"),
             ("\u{201c}c-1\u{201d}", "U+201C"),

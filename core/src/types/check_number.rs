@@ -32,7 +32,7 @@ impl CheckNumber {
     /// # Errors
     /// [`ValueError`] if the slow function cannot run.
     pub fn of(hash: &[u8; 32]) -> Result<Self, ValueError> {
-        let failed = |why| ValueError(format!("the number to compare cannot be computed: {why}"));
+        let failed = |why| ValueError(format!("cannot compute the verification code: {why}"));
         let mut bytes = [0; 16];
         let params = Params::new(MEMORY, PASSES, LANES, Some(bytes.len())).map_err(failed)?;
         let slow = Argon2::new(Algorithm::Argon2id, Version::V0x13, params);

@@ -58,7 +58,7 @@ pub struct Cluster {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ClusterError {
     /// Ids must be 1 to n without a gap, as long as nobody has left.
-    #[error("member ids must be 1 to {members}, each once; found {found}")]
+    #[error("member IDs must be 1 to {members} with no duplicates, but found {found}")]
     Ids {
         /// Members in the list.
         members: usize,
@@ -66,7 +66,7 @@ pub enum ClusterError {
         found: MemberId,
     },
     /// Two members share an address.
-    #[error("members {first} and {second} have the same address {address}")]
+    #[error("cosigners {first} and {second} have the same address {address}")]
     SameAddress {
         /// The address.
         address: String,
@@ -76,7 +76,7 @@ pub enum ClusterError {
         second: MemberId,
     },
     /// Two members share a certificate, so one could speak for the other.
-    #[error("members {first} and {second} have the same certificate")]
+    #[error("cosigners {first} and {second} have the same certificate")]
     SameCertificate {
         /// One member.
         first: MemberId,
@@ -87,7 +87,7 @@ pub enum ClusterError {
     #[error("chain {0} has two keys")]
     SameChain(ChainId),
     /// A key was dealt to another number of members than there are.
-    #[error("the key of chain {chain} is {threshold}, but the list has {members} members")]
+    #[error("the key of chain {chain} is {threshold}, but the member list has {members} members")]
     MemberCount {
         /// The chain.
         chain: ChainId,
@@ -97,9 +97,7 @@ pub enum ClusterError {
         members: usize,
     },
     /// A key's public shares are not one per member.
-    #[error(
-        "the key of chain {chain} lacks the verifying share of member {member}, or has one too many"
-    )]
+    #[error("the key of chain {chain} has a missing or extra verifying share (cosigner {member})")]
     VerifyingShares {
         /// The chain.
         chain: ChainId,
@@ -108,8 +106,9 @@ pub enum ClusterError {
     },
     /// A threshold for a key that cannot be split.
     #[error(
-        "the key of chain {chain} is {algorithm} and has a threshold, but only Ed25519 and BLS12-381 keys can be split: \
-         as a whole key it has none, and `cosigner init` makes a cluster around it"
+        "the key of chain {chain} is {algorithm} and has a threshold, but only Ed25519 and \
+         BLS12-381 keys can be split. A whole key has no threshold. Use `cosigner init` to create \
+         a cluster for it"
     )]
     Unsplittable {
         /// The chain.
@@ -118,13 +117,14 @@ pub enum ClusterError {
         algorithm: Algorithm,
     },
     /// Too few or too many members.
-    #[error("a cluster has 1 to 15 members, not {0}")]
+    #[error("a cluster must have 1 to 15 cosigners, not {0}")]
     Size(usize),
     /// Members around a whole key approve by majority, and all must have the same list for that.
     #[error(
-        "the key of chain {0} is a whole one, around which no member joins or leaves: make a new cluster around it with \
-         `cosigner init`. If that chain has ended, take it out of cosigner.toml, and reload; unless a member joins, \
-         also run `cosigner member drop-key {0}` on each"
+        "chain {0} uses a whole key, so cosigners cannot be added or removed. Create a new cluster \
+         for the key with `cosigner init`. If the chain has ended, remove it from cosigner.toml \
+         and reload instead. Then, unless you are adding a cosigner, run \
+         `cosigner member drop-key {0}` on each cosigner"
     )]
     WholeKey(ChainId),
 }
@@ -403,7 +403,7 @@ impl FromStr for CertificatePin {
         let hex = text.strip_prefix("sha256:").unwrap_or_default();
         hex::decode_to_slice(hex, &mut pin).map(|()| Self(pin)).map_err(|_| {
             ValueError(format!(
-                "expected a certificate's pin, \"sha256:\" and 64 hex digits; found {text:?}"
+                "expected a certificate fingerprint (\"sha256:\" and 64 hex digits), found {text:?}"
             ))
         })
     }

@@ -44,10 +44,16 @@ impl Edition {
         }
         if !joined.is_empty() {
             since.push(format!("{} joined", members_and_verb(&joined, "has", "have")));
-            steps.push(format!("`cosigner member add` with the line of {}", name_members(&joined)));
+            steps.push(format!(
+                "`cosigner member add` with the join request of {}",
+                name_members(&joined)
+            ));
         }
-        let since = format!("{} since", since.join(" and "));
-        Some(Outdated { since, remedy: format!("on member {member} run {}", steps.join(" and ")) })
+        let since = format!("{} since then", since.join(" and "));
+        Some(Outdated {
+            since,
+            remedy: format!("on cosigner {member}, run {}", steps.join(" and ")),
+        })
     }
 }
 
@@ -67,13 +73,14 @@ mod tests {
         for (later, told) in [
             (
                 edition(4, &[1, 2, 3]),
-                Some(("member 4 has left since", "`cosigner member remove 4`")),
+                Some(("cosigner 4 has left since then", "`cosigner member remove 4`")),
             ),
             (
                 edition(5, &[1, 2, 3, 5]),
                 Some((
-                    "member 4 has left and member 5 has joined since",
-                    "`cosigner member remove 4` and `cosigner member add` with the line of member 5",
+                    "cosigner 4 has left and cosigner 5 has joined since then",
+                    "`cosigner member remove 4` and `cosigner member add` with the join \
+                     request of cosigner 5",
                 )),
             ),
             (edition(4, &[1, 2, 3, 4]), None),
@@ -84,7 +91,7 @@ mod tests {
             let found = earlier.outdated(one, &later);
             let expected = told.map(|(since, steps)| Outdated {
                 since: since.to_owned(),
-                remedy: format!("on member 1 run {steps}"),
+                remedy: format!("on cosigner 1, run {steps}"),
             });
             assert_eq!(found, expected, "{later:?}");
         }

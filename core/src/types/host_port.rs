@@ -47,7 +47,8 @@ impl HostPort {
     pub fn of_rpc(url: &str) -> Result<Self, ValueError> {
         let address = ["http://", "tcp://"].iter().find_map(|scheme| url.strip_prefix(scheme));
         let address = address.map(|rest| rest.trim_end_matches('/')).filter(|it| !it.contains('/'));
-        let other = || ValueError("write http://host:port, as in http://10.0.0.1:26657".to_owned());
+        let other =
+            || ValueError("use http://host:port, for example http://10.0.0.1:26657".to_owned());
         address.ok_or_else(other)?.parse()
     }
 
@@ -79,16 +80,17 @@ impl FromStr for HostPort {
         let (host, port) = text.rsplit_once(':').unwrap_or((text, ""));
         if port.is_empty() {
             return Err(refused(
-                " has no port; write host:port, as in \"10.0.0.11:2222\" or \"[fd00::11]:2222\"",
+                " has no port. Use host:port, for example \"10.0.0.11:2222\" or \
+                 \"[fd00::11]:2222\"",
             ));
         }
         // u16's own parser would take "+2222".
         let digits = port.bytes().all(|byte| byte.is_ascii_digit());
         let Some(port) = port.parse().ok().filter(|port| digits && *port != 0) else {
-            return Err(refused(": the port has to be 1 to 65535"));
+            return Err(refused(": the port must be between 1 and 65535"));
         };
         if host.is_empty() {
-            return Err(refused(" has no host; write host:port"));
+            return Err(refused(" has no host. Use host:port"));
         }
         check_zeros(host, text)?;
         let bracketed = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
@@ -99,12 +101,13 @@ impl FromStr for HostPort {
         // 0.0.0.0 written as an IPv6 address is the same trap.
         if host == "*" || ip.is_some_and(|ip| ip.to_canonical().is_unspecified()) {
             return Err(refused(
-                " means every interface and cannot be dialled; write an address that the others can reach",
+                " means all interfaces and cannot be dialled. Use an address that the other \
+                 cosigners can reach",
             ));
         }
         let name = || is_name(host).then(|| host.to_ascii_lowercase());
         let host = ip.map(|ip| ip.to_string()).or_else(name).ok_or_else(|| {
-            refused(": the host is neither a name nor an IP address (write IPv6 in brackets)")
+            refused(": the host is not a valid host name or IP address (put IPv6 in brackets)")
         })?;
         Ok(Self { host, port })
     }
@@ -128,7 +131,7 @@ pub fn bind_address(text: &str) -> Result<SocketAddr, ValueError> {
     check_zeros(text.rsplit_once(':').map_or(text, |(host, _)| host), text)?;
     text.parse().map_err(|_| {
         ValueError(format!(
-            "{text:?} is not an address to listen on; write ip:port, as in \"0.0.0.0:2222\""
+            "{text:?} is not a valid listen address. Use ip:port, for example \"0.0.0.0:2222\""
         ))
     })
 }
@@ -138,7 +141,7 @@ fn check_zeros(host: &str, text: &str) -> Result<(), ValueError> {
     let Some(plain) = without_leading_zeros(host) else { return Ok(()) };
     let plain = text.replacen(host, &plain, 1);
     Err(ValueError(format!(
-        "{text:?}: numbers with leading zeros can be read in two ways (010 as 8); write {plain:?}"
+        "{text:?}: leading zeros are ambiguous (010 can be read as 8). Use {plain:?}"
     )))
 }
 
@@ -194,24 +197,24 @@ mod tests {
         refused("a:", " has no port");
         refused(":2222", " has no host");
         for text in ["0.0.0.0:2222", "*:2222", "[::]:2222", "[::ffff:0.0.0.0]:2222"] {
-            refused(text, " means every interface and cannot be dialled");
+            refused(text, " means all interfaces and cannot be dialled");
         }
         for text in ["a:0", "a:65536", "a:x", "a:+22"] {
-            refused(text, ": the port has to be 1 to 65535");
+            refused(text, ": the port must be between 1 and 65535");
         }
         for text in ["fd00::11:2222", "10.0.0.256:1", "a b:1", "tcp://a:1", "-a:1", "a..b:1"] {
-            refused(text, ": the host is neither a name nor an IP address");
+            refused(text, ": the host is not a valid host name or IP address");
         }
     }
 
     #[test]
     fn says_what_an_address_with_leading_zeros_may_have_meant() {
         let text = "010.000.0.11:2222";
-        let zeros = ": numbers with leading zeros can be read in two ways (010 as 8); write \"10.0.0.11:2222\"";
+        let zeros = ": leading zeros are ambiguous (010 can be read as 8). Use \"10.0.0.11:2222\"";
         refused(text, zeros);
         assert_eq!(bind_address(text).unwrap_err().to_string(), format!("{text:?}{zeros}"));
         let refused = bind_address("2222").unwrap_err().to_string();
-        assert!(refused.starts_with("\"2222\" is not an address to listen on"), "{refused}");
+        assert!(refused.starts_with("\"2222\" is not a valid listen address"), "{refused}");
     }
 
     #[test]

@@ -42,7 +42,7 @@ pub enum HrsError {
     #[error("round {0} is negative")]
     NegativeRound(i32),
     /// Only 1, 2 and 3 are steps that sign.
-    #[error("step {0} is none of 1 (propose), 2 (prevote), 3 (precommit)")]
+    #[error("step {0} is not 1 (propose), 2 (prevote) or 3 (precommit)")]
     UnknownStep(i64),
 }
 

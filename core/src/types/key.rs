@@ -51,7 +51,7 @@ pub struct Signature {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PublicKeyError {
     /// The encoding has another length than the algorithm's.
-    #[error("an {algorithm} public key has {expected} bytes, not {found}")]
+    #[error("{algorithm} public keys have {expected} bytes, not {found}")]
     Length {
         /// Algorithm the key was given for.
         algorithm: Algorithm,
@@ -61,7 +61,7 @@ pub enum PublicKeyError {
         found: usize,
     },
     /// The encoding has the right length and is no point of the curve.
-    #[error("these bytes are no {0} public key")]
+    #[error("these bytes are not a valid {0} public key")]
     NoPoint(Algorithm),
     /// No algorithm of that name.
     #[error("unknown key type {0:?}")]
@@ -71,7 +71,7 @@ pub enum PublicKeyError {
 /// Not the name of an algorithm.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "expected an algorithm, ed25519, secp256k1, secp256k1eth, ml_dsa_65 or bls12_381; found {0:?}"
+    "expected an algorithm (ed25519, secp256k1, secp256k1eth, ml_dsa_65 or bls12_381), found {0:?}"
 )]
 pub struct UnknownAlgorithm(pub String);
 

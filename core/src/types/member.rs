@@ -34,7 +34,7 @@ pub struct Incarnation {
 
 /// Why a member id was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("member id {0} is not within 1 to {MAX_MEMBERS}")]
+#[error("member ID {0} is not between 1 and {MAX_MEMBERS}")]
 pub struct MemberIdError(pub u64);
 
 /// Why a threshold was refused.
@@ -42,8 +42,9 @@ pub struct MemberIdError(pub u64);
 pub enum ThresholdError {
     /// Two disjoint sets of `t` could sign two different blocks.
     #[error(
-        "a threshold of {t} of {n} is unsafe: two separate sets of {t} could sign two different blocks; \
-         use at least {} of {n}", n / 2 + 1
+        "a {t}-of-{n} threshold is unsafe, because two separate groups of {t} could sign two \
+         different blocks. Use at least {}-of-{n}",
+        n / 2 + 1
     )]
     TwoQuorums {
         /// Shares needed.
@@ -60,7 +61,7 @@ pub enum ThresholdError {
         n: u16,
     },
     /// More members than a cluster can have.
-    #[error("{n} cosigners are more than the {MAX_MEMBERS} that a cluster can have")]
+    #[error("a cluster can have at most {MAX_MEMBERS} cosigners, not {n}")]
     TooMany {
         /// Shares dealt.
         n: u16,
@@ -166,9 +167,9 @@ pub fn always_meet(
 pub fn name_members<'m>(members: impl IntoIterator<Item = &'m MemberId>) -> String {
     let names: Vec<String> = members.into_iter().map(ToString::to_string).collect();
     match names.as_slice() {
-        [] => "no member".to_owned(),
-        [one] => format!("member {one}"),
-        [others @ .., last] => format!("members {} and {last}", others.join(", ")),
+        [] => "no cosigner".to_owned(),
+        [one] => format!("cosigner {one}"),
+        [others @ .., last] => format!("cosigners {} and {last}", others.join(", ")),
     }
 }
 

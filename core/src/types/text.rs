@@ -12,10 +12,10 @@ const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TextError {
     /// What PowerShell's `>` and Notepad's "Unicode" make.
-    #[error("this text is in UTF-16, as Windows programs write it: save it as UTF-8")]
+    #[error("the text is encoded as UTF-16, which some Windows programs use. Save it as UTF-8")]
     Utf16,
     /// Anything else.
-    #[error("this is not text in UTF-8: the file is another one, or damaged")]
+    #[error("the file is not UTF-8 text, so it is damaged or the wrong file")]
     NotText,
 }
 

@@ -25,10 +25,10 @@ impl From<SystemTime> for UnixMillis {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TimestampError {
     /// gogoproto refuses nanoseconds outside one second.
-    #[error("nanoseconds {0} are not within 0 to 999999999")]
+    #[error("the nanoseconds value {0} is not between 0 and 999999999")]
     Nanos(i32),
     /// gogoproto refuses what Go's `time.Time` cannot hold: years 1 to 9999.
-    #[error("seconds {0} are not within the years 1 to 9999")]
+    #[error("the seconds value {0} is outside the years 1 to 9999")]
     Seconds(i64),
 }
 

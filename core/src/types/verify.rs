@@ -24,7 +24,7 @@ enum Decoded {
 
 /// The bytes are no key of their algorithm, or one that verifies what nobody signed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("these bytes are no {0} public key that anybody can have the private half of")]
+#[error("these bytes are not a usable {0} public key, because no private key corresponds to them")]
 pub struct UnfitKey(pub Algorithm);
 
 impl Verifier {

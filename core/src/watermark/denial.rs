@@ -46,7 +46,8 @@ pub enum Denial {
     },
     /// Something was signed at exactly this height, round and step, but its content is unknown.
     #[error(
-        "already signed, by the previous signer or before this state was made: refused (no SignBytes found)"
+        "already signed by the previous signer or before this watermark was created \
+         (no SignBytes found)"
     )]
     BytesUnknown {
         /// The height, round and step.
@@ -54,8 +55,9 @@ pub enum Denial {
     },
     /// The height is further ahead than time since the last signature allows.
     #[error(
-        "height {asked} is too far ahead of {recorded} (allowed now: up to {allowed}); \
-         if the chain really is there, stop the cosigner and run `cosigner state raise`"
+        "height {asked} is too far ahead of {recorded} (currently allowed: up to {allowed}). If \
+         the chain really is at that height, stop the cosigner and run \
+         `cosigner state raise --height H`"
     )]
     HeightJump {
         /// Height asked for.
@@ -86,14 +88,18 @@ pub enum Denial {
 /// Why nothing is signed above a ceiling, and what lifts it without signing again what another signer has signed.
 fn above_ceiling(asked: Height, ceiling: Height) -> String {
     if ceiling == Height::FIRST {
-        return "this chain was handed over to another signer, or is suspended (then see `cosigner resume --help`), so it is not known \
-                what was signed since; after a handover, if this cluster is to sign on, stop that signer for good, and all cosigners; run `cosigner state raise` on each, with a height that the \
-                chain has not reached, before any is started"
+        return "this chain is suspended or was handed over to another signer, so later signatures \
+            are unknown. If it is suspended, see `cosigner resume --help`. To sign with this \
+            cluster again after a handover, stop and disable the other signer, then stop all \
+            cosigners. Before you start any of them, run `cosigner state raise --height H` on \
+            each, with a height that the chain has not reached"
             .to_owned();
     }
     format!(
-        "height {asked} is above the ceiling {ceiling}, which was set with `cosigner state ceiling` or `cosigner chain pause`; if \
-         this cluster is to sign on, stop for good every signer that was set up to take over, and run `cosigner resume`"
+        "height {asked} is above the ceiling {ceiling}, which was set with \
+         `cosigner state ceiling` or `cosigner chain pause`. To continue signing with this \
+         cluster, stop and disable every signer that was set up to take over, then run \
+         `cosigner resume`"
     )
 }
 

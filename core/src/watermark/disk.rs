@@ -58,8 +58,8 @@ impl FileDisk {
 
     fn open_and_lock(path: &Path) -> Result<Self, Fault> {
         let file = LockFile::from(open(path, OpenOptions::new().read(true).write(true))?);
-        let metadata = file.metadata().map_err(Fault::io("look at"))?;
-        if let Some(mode) = exposed(&file).map_err(Fault::io("look at"))? {
+        let metadata = file.metadata().map_err(Fault::io("inspect"))?;
+        if let Some(mode) = exposed(&file).map_err(Fault::io("inspect"))? {
             return Err(Fault::Mode { path: path.to_owned(), mode });
         }
         file.try_lock().map_err(|error| match error {
@@ -68,7 +68,7 @@ impl FileDisk {
         })?;
         let disk = Self { path: path.to_owned(), file, identity: (metadata.dev(), metadata.ino()) };
         // The file could have been replaced after it was opened and before it was locked.
-        if disk.is_in_place().map_err(Fault::io("look at"))? { Ok(disk) } else { Err(Fault::Moved) }
+        if disk.is_in_place().map_err(Fault::io("inspect"))? { Ok(disk) } else { Err(Fault::Moved) }
     }
 }
 

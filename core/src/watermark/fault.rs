@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 use crate::types::{ChainId, Hrs, KeyId};
 
 /// What is lost may have said that the chain is handed over, or waits for its old signer.
-const UNREACHED: &str = "a height that the chain has not reached. If another signer has this chain now, take it out of cosigner.toml instead";
+const UNREACHED: &str = "a height that the chain has not reached. If another signer now signs for \
+    this chain, remove the chain from cosigner.toml instead";
 
 /// A watermark file that cannot be used or written.
 #[derive(Debug, thiserror::Error)]
@@ -23,20 +24,23 @@ pub struct FileError {
 pub enum Fault {
     /// The file does not exist.
     #[error(
-        "it does not exist, and a missing watermark is not a fresh one; \
-         run `cosigner state init --height H`, with {UNREACHED}"
+        "the file does not exist. A missing watermark does not mean that the key has never signed. \
+         Run `cosigner state init --height H` with {UNREACHED}"
     )]
     Missing,
     /// The file exists, and `create` never replaces one.
     #[error(
-        "it exists already; to raise the watermark in it run `cosigner state raise --height H`"
+        "the file already exists. To raise its watermark, run `cosigner state raise --height H`"
     )]
     Exists,
     /// Only a damaged file can be repaired.
-    #[error("it is not damaged; its record can only be raised by an ordinary write")]
+    #[error("the file is not damaged, so its watermark can only be raised by a normal write")]
     NotDamaged,
     /// Other users have access to the file, see [`exposed`](crate::access::exposed).
-    #[error("its mode is {mode:04o}, others than its owner could use it; run `chmod 600 {}`", path.display())]
+    #[error(
+        "its permissions are {mode:04o}, which gives other users access. Run `chmod 600 {}`",
+        path.display()
+    )]
     Mode {
         /// The file.
         path: PathBuf,
@@ -44,12 +48,15 @@ pub enum Fault {
         mode: u32,
     },
     /// Another process, or another part of this one, has the file open.
-    #[error("another cosigner uses it; two of them on one state directory would sign twice")]
+    #[error(
+        "another cosigner process is using the file. Two processes that share a state directory \
+         could double sign"
+    )]
     Locked,
     /// The file was truncated or extended.
     #[error(
-        "it is {found} bytes long, not {expected}: damaged; \
-         run `cosigner state raise --height H` with {UNREACHED}"
+        "the file is damaged (it has {found} bytes instead of {expected}). Run \
+         `cosigner state raise --height H` with {UNREACHED}"
     )]
     Length {
         /// Length of a whole file, bytes.
@@ -59,14 +66,14 @@ pub enum Fault {
     },
     /// No record can be read.
     #[error(
-        "both of its slots are damaged, what was signed last is lost; \
-         run `cosigner state raise --height H` with {UNREACHED}"
+        "both slots are damaged, so the last sign state is lost. Run \
+         `cosigner state raise --height H` with {UNREACHED}"
     )]
     BothSlotsDamaged,
     /// One slot is damaged. The readable one may be the older record.
     #[error(
-        "slot {slot} is damaged; the other one, number {seq}, says {}, which may be one signature too old; \
-         run `cosigner state raise --height H` with {UNREACHED}",
+        "slot {slot} is damaged. The other slot (write {seq}) says {}, which may be one signature \
+         behind. Run `cosigner state raise --height H` with {UNREACHED}",
         at(*hrs)
     )]
     OneSlotDamaged {
@@ -79,8 +86,8 @@ pub enum Fault {
     },
     /// A write between the two slots is missing.
     #[error(
-        "its slots are numbered {first} and {second}, which do not follow each other: a write is lost; \
-         run `cosigner state raise --height H` with {UNREACHED}"
+        "a write was lost (the slots' sequence numbers {first} and {second} are not consecutive). \
+         Run `cosigner state raise --height H` with {UNREACHED}"
     )]
     SequenceGap {
         /// Sequence number of slot 0.
@@ -90,7 +97,8 @@ pub enum Fault {
     },
     /// The file of another chain was moved or copied here.
     #[error(
-        "it belongs to chain {found}, not to {expected}; put this home's own file back, never a copy from a backup"
+        "the file belongs to chain {found}, not to {expected}. Move this home directory's original \
+         file back. Never use a copy from a backup"
     )]
     OtherChain {
         /// The chain it was opened for.
@@ -100,7 +108,8 @@ pub enum Fault {
     },
     /// The file of another key was moved or copied here.
     #[error(
-        "it belongs to key {found}, not to {expected}; put this home's own file back, never a copy from a backup"
+        "the file belongs to key {found}, not to {expected}. Move this home directory's original \
+         file back. Never use a copy from a backup"
     )]
     OtherKey {
         /// The key it was opened for.
@@ -109,43 +118,50 @@ pub enum Fault {
         found: KeyId,
     },
     /// The name of the file does not match the chain and key in it.
-    #[error("its content belongs into {expected}; move copies out of the state directory")]
+    #[error(
+        "its content belongs in a file named {expected}. Move any copies out of the state directory"
+    )]
     Misnamed {
         /// The right file name.
         expected: String,
     },
     /// Another version of this program wrote the file.
-    #[error("its format is version {found}, this program knows version 1; run the newer program")]
+    #[error(
+        "the file has format version {found}, but this binary only supports version 1. Use a newer \
+         release"
+    )]
     Version {
         /// The version it names.
         found: u16,
     },
     /// The path no longer leads to the open file.
     #[error(
-        "it was moved, removed or replaced while in use; nothing more is signed with it. Only if the very same file \
-         is still there, put it back and restart the cosigner; never a copy or a backup, which has forgotten what was \
-         signed since: without the file itself, use `cosigner state init --height H` with {UNREACHED}"
+        "the file was moved, removed or replaced while in use, so signing with it has stopped. If \
+         the original file still exists, move it back and restart the cosigner. Never use a copy \
+         or a backup, because it lacks the later signatures. If the original is gone, run \
+         `cosigner state init --height H` with {UNREACHED}"
     )]
     Moved,
     /// An earlier write failed, so the content of the disk is unknown.
-    #[error("an earlier write to it failed; look to the disk and restart the cosigner")]
+    #[error("an earlier write to the file failed. Check the disk and restart the cosigner")]
     Poisoned,
     /// The boot record cannot be written, so a rollback of the disk could stay unnoticed (I8).
     #[error(
-        "its witness cannot be written: {source}; nothing more is signed with it until the cosigner is restarted"
+        "cannot write its boot record: {source}. Signing with this file has stopped until the \
+         cosigner is restarted"
     )]
     Witness {
         /// The system's error.
         source: io::Error,
     },
     /// The boot record slot belongs to another file.
-    #[error("it was given the witness of {found}")]
+    #[error("the file was given the boot record slot of {found}")]
     OtherWitness {
         /// The file that it belongs to.
         found: String,
     },
     /// A write would lower the watermark (I2).
-    #[error("it stands at {}, a record at {} would lower it", at(*recorded), at(*asked))]
+    #[error("the watermark is at {} and cannot be lowered to {}", at(*recorded), at(*asked))]
     Lower {
         /// The watermark.
         recorded: Option<Hrs>,
@@ -153,19 +169,19 @@ pub enum Fault {
         asked: Option<Hrs>,
     },
     /// A write would replace the recorded content at one height, round and step by another (I1).
-    #[error("what it records at {hrs} cannot be replaced by other content")]
+    #[error("the content recorded at {hrs} cannot be replaced with different content")]
     OtherContent {
         /// The height, round and step.
         hrs: Hrs,
     },
     /// The file has had 2⁶⁴ writes, which cannot happen in practice.
-    #[error("its sequence number cannot be raised any more")]
+    #[error("its sequence number has reached the maximum")]
     SequenceExhausted,
     /// The ceiling is 0, which means no ceiling in the file.
-    #[error("a ceiling is a height from 1")]
+    #[error("a ceiling must be at least height 1")]
     CeilingZero,
     /// The record does not fit into one disk sector.
-    #[error("the record does not fit into one sector")]
+    #[error("the record is larger than one disk sector")]
     RecordTooLong,
     /// The system refused an operation.
     #[error("cannot {action} it: {source}")]

@@ -269,7 +269,7 @@ impl<D: SlotDisk> WatermarkFile<D> {
         // A failure from here on leaves the file poisoned: it refuses every later write.
         self.poisoned = true;
         self.disk.write_slot(slot_of(seq), &slot).map_err(Fault::io("write"))?;
-        if !self.disk.is_in_place().map_err(Fault::io("look at"))? {
+        if !self.disk.is_in_place().map_err(Fault::io("inspect"))? {
             return Err(Fault::Moved);
         }
         if let Some(boot_record) = &mut self.boot_record {

@@ -66,7 +66,7 @@ impl Connection {
         expected: Option<&PublicKey>,
     ) -> Result<Self, KeyFault> {
         if loaded.config.region().is_none() {
-            let text = "no region is set: put `region` into cosigner.toml, or set AWS_REGION";
+            let text = "no AWS region is set. Set `region` in cosigner.toml, or set AWS_REGION";
             return Err(KeyFault::Other(text.to_owned()));
         }
         let client = client(credentials_cache, loaded, setup);
@@ -186,15 +186,15 @@ fn check(found: &GetPublicKeyOutput, kind: &Kind) -> Result<(String, PublicKey),
     let algorithm = kind.algorithm;
     let unfit = |what: &str, expected: &str, found: &str| {
         Err(KeyFault::Unfit(format!(
-            "its {what} is {found}, needed is {expected} for algorithm = \"{algorithm}\""
+            "the key's {what} is {found}, but algorithm = \"{algorithm}\" requires {expected}"
         )))
     };
     let spec = found.key_spec().map_or("missing", KeySpec::as_str);
     if spec != kind.spec.as_str() {
         return match kind::algorithms_of(spec) {
             Some(others) => Err(KeyFault::Unfit(format!(
-                "its key spec is {spec}, needed is {} for algorithm = \"{algorithm}\": set algorithm = \
-                 {others} if this is the chain's key, else name that one",
+                "the key spec is {spec}, but algorithm = \"{algorithm}\" requires {}. If this is \
+                 the chain's key, set algorithm = {others}. Otherwise correct `key_id`",
                 kind.spec.as_str()
             ))),
             None => unfit("key spec", kind.spec.as_str(), spec),
@@ -212,7 +212,9 @@ fn check(found: &GetPublicKeyOutput, kind: &Kind) -> Result<(String, PublicKey),
     let arn = found.key_id().unwrap_or_default();
     if !arn.starts_with("arn:") || !arn.contains(":key/") {
         let arn = fault::one_line(arn);
-        return Err(KeyFault::Other(format!("GetPublicKey names no key ARN, but {arn:?}")));
+        return Err(KeyFault::Other(format!(
+            "GetPublicKey returned {arn:?}, which is not a key ARN"
+        )));
     }
     let der = found.public_key().map(Blob::as_ref).unwrap_or_default();
     Ok((arn.to_owned(), kind.public_key(der)?))
@@ -220,5 +222,7 @@ fn check(found: &GetPublicKeyOutput, kind: &Kind) -> Result<(String, PublicKey),
 
 fn other_key(expected: &str, found: &str) -> KeyFault {
     let found = fault::one_line(found);
-    KeyFault::Other(format!("KMS answers for key {found:?}, asked was {expected:?}; not used"))
+    KeyFault::Other(format!(
+        "KMS responded for key {found:?} instead of {expected:?}. The response was discarded"
+    ))
 }

@@ -78,7 +78,7 @@ impl CredentialsCache {
             State::Found(loaded) => Ok(loaded),
             State::Failed(text) => Err(KeyFault::Credentials(text)),
             State::Searching => {
-                Err(KeyFault::Credentials("they are still being looked for".to_owned()))
+                Err(KeyFault::Credentials("the credentials are still being loaded".to_owned()))
             }
         }
     }
@@ -157,7 +157,7 @@ async fn keep(load: Load, found: watch::Sender<(u64, State)>, refused: Arc<Notif
 
 async fn search(load: &Load) -> Result<Loaded, String> {
     let late =
-        |_| Err(format!("the search for them took more than {} s", SEARCH_TIMEOUT.as_secs()));
+        |_| Err(format!("loading the credentials took more than {} s", SEARCH_TIMEOUT.as_secs()));
     timeout(SEARCH_TIMEOUT, load()).await.unwrap_or_else(late)
 }
 

@@ -15,9 +15,10 @@ const LONGEST: usize = 200;
 const TWO_ENDPOINTS: &str = "and custom endpoint are not supported";
 
 /// The same error for the operator.
-const ONE_ENDPOINT: &str = "a mistake in the settings: AWS_USE_FIPS_ENDPOINT (or AWS_USE_DUALSTACK_ENDPOINT, or \
-     the profile) asks for an endpoint that AWS chooses, and `endpoint` (or AWS_ENDPOINT_URL) names one: take one \
-     of them out. A FIPS endpoint can be named, too";
+const ONE_ENDPOINT: &str = "conflicting settings: AWS_USE_FIPS_ENDPOINT (or \
+    AWS_USE_DUALSTACK_ENDPOINT, or the AWS profile) lets AWS choose the endpoint, but `endpoint` \
+    (or AWS_ENDPOINT_URL) also sets one. Remove one of the two settings. You can also set \
+    `endpoint` to a FIPS endpoint";
 
 pub(super) fn of<E>(
     error: &SdkError<E>,
@@ -36,7 +37,7 @@ where
             KeyFault::Other(ONE_ENDPOINT.to_owned())
         }
         SdkError::DispatchFailure(failure) if failure.is_timeout() => {
-            KeyFault::Unreachable(format!("{call}: no connection in time ({})", causes()))
+            KeyFault::Unreachable(format!("{call}: the connection timed out ({})", causes()))
         }
         SdkError::DispatchFailure(_) => KeyFault::Unreachable(format!("{call}: {}", causes())),
         SdkError::ServiceError(said) => {
@@ -47,7 +48,10 @@ where
         }
         SdkError::ResponseError(answer) => {
             let status = answer.raw().status().as_u16();
-            let text = format!("{call}: HTTP {status} that is no answer of KMS ({})", causes());
+            let text = format!(
+                "{call}: received HTTP {status}, but not a valid KMS response ({})",
+                causes()
+            );
             KeyFault::Other(text)
         }
         _ => KeyFault::Other(format!("{call}: {}", causes())),
@@ -65,7 +69,7 @@ fn answered(call: &str, status: u16, code: Option<&str>, message: &str) -> KeyFa
     // token.
     let quotes = code.contains("Signature");
     if !message.is_empty() && !quotes {
-        text = format!("{text}; it says: {message}");
+        text = format!("{text}. Message from AWS: {message}");
     }
     fault(text)
 }
@@ -83,50 +87,54 @@ fn classify(status: u16, code: &str) -> (fn(String) -> KeyFault, &'static str) {
         | "RequestLimitExceeded" => (KeyFault::Throttled, THROTTLED),
         "ExpiredTokenException" | "ExpiredToken" | "RequestExpired" => (
             KeyFault::Credentials,
-            "they have ended: sign on again, they are looked for anew by themselves",
+            "the credentials have expired. Sign in to AWS again, and cosigner loads the new \
+             credentials automatically",
         ),
         "UnrecognizedClientException" | "InvalidClientTokenId" => (
             KeyFault::Credentials,
-            "AWS does not know this access key: look at it and at the region",
+            "AWS does not recognize the access key. Check the access key and the region",
         ),
         "InvalidSignatureException"
         | "SignatureDoesNotMatch"
         | "IncompleteSignature"
         | "IncompleteSignatureException" => (
             KeyFault::Credentials,
-            "the secret key does not belong to the access key, or the clock is wrong",
+            "the secret key does not match the access key, or the system clock is wrong",
         ),
         "AccessDeniedException" | "AccessDenied" | "NotAuthorized" | "OptInRequired" => (
             KeyFault::Credentials,
-            "allow kms:GetPublicKey and kms:Sign on this key, in IAM or in the key's policy",
+            "access is denied. Allow kms:GetPublicKey and kms:Sign on this key, in IAM or in the \
+             key policy",
         ),
         "MissingAuthenticationToken" | "MissingAuthenticationTokenException" => {
-            (KeyFault::Credentials, "the request came without them")
+            (KeyFault::Credentials, "the request contained no credentials")
         }
         "NotFoundException" | "InvalidArnException" => {
-            (KeyFault::NotFound, "look at `key_id`, region and account")
+            (KeyFault::NotFound, "check `key_id`, the region and the AWS account")
         }
-        "DisabledException" => (KeyFault::Other, "the key is disabled: `aws kms enable-key`"),
+        "DisabledException" => {
+            (KeyFault::Other, "the key is disabled. Enable it with `aws kms enable-key`")
+        }
         "KMSInvalidStateException" => (
             KeyFault::Other,
-            "the key's state does not allow it (pending deletion or import): `aws kms describe-key`",
+            "the key is not usable in its current state (pending deletion or import). Check it \
+             with `aws kms describe-key`",
         ),
         "InvalidKeyUsageException" | "UnsupportedOperationException" => (
             KeyFault::Unfit,
-            "the key's spec must be that of its algorithm, and its usage SIGN_VERIFY",
+            "the key spec must match `algorithm`, and the key usage must be SIGN_VERIFY",
         ),
         _ => match status {
             429 => (KeyFault::Throttled, THROTTLED),
-            401 | 403 => (KeyFault::Credentials, "KMS refuses this caller"),
-            500..=599 => {
-                (KeyFault::Unreachable, "an error on the side of KMS, tried again by itself")
-            }
+            401 | 403 => (KeyFault::Credentials, "KMS denied access"),
+            500..=599 => (KeyFault::Unreachable, "KMS had a server error. Retrying automatically"),
             _ => (KeyFault::Other, ""),
         },
     }
 }
 
-const THROTTLED: &str = "this account's requests to KMS are above its quota: look what else uses it, or ask AWS for more";
+const THROTTLED: &str = "the AWS account is exceeding its KMS request quota. Check what else is \
+    using the quota, or ask AWS to raise it";
 
 pub(super) fn causes(error: &(dyn Error + 'static)) -> String {
     let mut text = error.to_string();

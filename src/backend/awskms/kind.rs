@@ -45,9 +45,9 @@ impl Kind {
                 bytes: 65,
             }),
             // The settings refuse this algorithm.
-            Algorithm::MlDsa65 | Algorithm::Bls12381 => {
-                Err(KeyFault::Unfit(format!("{algorithm} keys are used from a file alone")))
-            }
+            Algorithm::MlDsa65 | Algorithm::Bls12381 => Err(KeyFault::Unfit(format!(
+                "{algorithm} keys are only supported by the file backend"
+            ))),
         }
     }
 
@@ -61,7 +61,8 @@ impl Kind {
         key.ok_or_else(|| {
             let (length, found) = (self.prefix.len() + self.bytes, der.len());
             KeyFault::Unfit(format!(
-                "its public key is no {algorithm} key in DER of {length} bytes ({found} bytes)"
+                "the public key is not a valid {algorithm} key (expected {length} bytes of DER, \
+                 found {found})"
             ))
         })
     }

@@ -23,11 +23,13 @@ struct Running(Child);
 /// Fails with a description that continues the name of the process. It never contains the output, which may be secret.
 pub(super) async fn credentials(command: &str) -> Result<Credentials, String> {
     let (status, output) =
-        run(command).await.map_err(|error| format!("cannot be run by sh: {error}"))?;
+        run(command).await.map_err(|error| format!("could not be started with sh: {error}"))?;
     if !status.success() {
-        return Err(format!("failed ({status}): run it by hand, as cosigner's user"));
+        return Err(format!(
+            "failed ({status}). To see why, run it manually as the user that runs cosigner"
+        ));
     }
-    read(&output).map_err(|why| format!("printed no credentials: {why}"))
+    read(&output).map_err(|why| format!("did not print valid credentials: {why}"))
 }
 
 async fn run(command: &str) -> io::Result<(ExitStatus, Zeroizing<Vec<u8>>)> {
@@ -57,7 +59,7 @@ impl Drop for Running {
 fn read(output: &[u8]) -> Result<Credentials, &'static str> {
     // Do not show the parser's error, which may quote a secret.
     let fields: Map<String, Value> =
-        serde_json::from_slice(output).map_err(|_| "no JSON object")?;
+        serde_json::from_slice(output).map_err(|_| "the output is not a JSON object")?;
     let field = |name: &str| {
         fields.iter().find(|(key, _)| key.eq_ignore_ascii_case(name)).map(|(_, value)| value)
     };
@@ -65,8 +67,8 @@ fn read(output: &[u8]) -> Result<Credentials, &'static str> {
     if field("Version").and_then(Value::as_u64) != Some(1) {
         return Err("`Version` is not 1");
     }
-    let key = text("AccessKeyId").ok_or("no `AccessKeyId`")?;
-    let secret = text("SecretAccessKey").ok_or("no `SecretAccessKey`")?;
+    let key = text("AccessKeyId").ok_or("`AccessKeyId` is missing")?;
+    let secret = text("SecretAccessKey").ok_or("`SecretAccessKey` is missing")?;
     let token = text("SessionToken").map(str::to_owned);
     let end = text("Expiration").map(time).transpose()?;
     Ok(Credentials::new(key, secret, token, end, "CredentialProcess"))
@@ -76,7 +78,7 @@ fn time(text: &str) -> Result<SystemTime, &'static str> {
     DateTime::from_str(text, DateTimeFormat::DateTimeWithOffset)
         .ok()
         .and_then(|time| SystemTime::try_from(time).ok())
-        .ok_or("`Expiration` is no time such as 2026-01-31T12:00:00Z")
+        .ok_or("`Expiration` is not a timestamp such as 2026-01-31T12:00:00Z")
 }
 
 #[cfg(test)]

@@ -74,9 +74,9 @@ impl ProfileChain<'_> {
         let process = self.source.get("credential_process");
         let Some(process) = process.filter(|_| !has(self.source, "login_session")) else {
             return Err(format!(
-                "profile {name:?} is one of `aws login` (login_session), which is not supported here: give the \
-                 machine a role, or use access keys or SSO; or name a profile that has credential_process = \
-                 aws configure export-credentials --profile {name}"
+                "profile {name:?} uses `aws login` (login_session), which is not supported. Use an \
+                 instance role, access keys or SSO. Alternatively, use another profile with \
+                 `credential_process = aws configure export-credentials --profile {name}`"
             ));
         };
         let mut credentials = process::credentials(process)
@@ -105,6 +105,6 @@ async fn assume(
     let assumed = role.build_from_provider(credentials).await.provide_credentials().await;
     assumed.map_err(|error| {
         let (name, why) = (profile.name(), one_line(&causes(&error)));
-        format!("the role {arn} of profile {name:?} cannot be assumed: {why}")
+        format!("cannot assume the role {arn} of profile {name:?}: {why}")
     })
 }

@@ -17,8 +17,9 @@ use super::profile;
 use crate::backend::AwsKmsSource;
 
 /// The error if no credentials were found.
-const NONE_FOUND: &str = "none were found in the environment, profile, container or instance role: \
-     set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or `profile`, or give the machine a role";
+const NONE_FOUND: &str = "no credentials were found in the environment, profile, container or \
+    instance role. Set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, set `profile` in \
+    cosigner.toml, or attach an instance role";
 
 /// Searches like the AWS tools: environment, default profile (keys, sign-on, process, roles), web
 /// identity, container, instance. If `cosigner.toml` names a profile, only that one is used,
@@ -51,7 +52,7 @@ async fn search(
         None => from_sdk(&config, profile.as_deref(), http).await,
     };
     let credentials = found.map_err(|text| match &profile {
-        Some(profile) => format!("profile {profile:?} gives none: {text}"),
+        Some(profile) => format!("cannot load credentials from profile {profile:?}: {text}"),
         None => text,
     })?;
     Ok(Loaded { config, credentials })

@@ -58,8 +58,9 @@ impl KeyFile {
         let algorithm = secret.algorithm();
         let seed = secret.seed().ok_or_else(|| {
             format!(
-                "it holds a {algorithm} key, and only Ed25519 and BLS12-381 keys can be split. Sign with the whole key instead: \
-                 `cosigner init --backend file --algorithm {algorithm}`, with several --cosigner for a cluster around it"
+                "the file holds a {algorithm} key, and only Ed25519 and BLS12-381 keys can be \
+                 split. Use it as a whole key with `cosigner init --backend file --algorithm \
+                 {algorithm}`. For a cluster, add --cosigner once for each cosigner"
             )
         })?;
         Ok(Self { seed, public_key })
@@ -71,8 +72,9 @@ impl KeyFile {
         let parsed =
             secret.and_then(|it| Some(Self { seed: it.seed()?, public_key: it.public_key() }));
         parsed.ok_or_else(|| {
-            "it is base64, but neither an Ed25519 seed (32 bytes) nor a seed with its public key (64 bytes). An expanded key \
-             cannot be split; use it whole with `cosigner init --backend file`"
+            "the file is base64, but holds neither an Ed25519 seed (32 bytes) nor a seed with its \
+             public key (64 bytes). An expanded key cannot be split. Use it as a whole key with \
+             `cosigner init --backend file`"
                 .to_owned()
         })
     }
@@ -86,7 +88,7 @@ pub(super) fn parse(
 ) -> Result<(Secret, PublicKey), String> {
     if text.trim().is_empty() {
         return Err(
-            "the file is empty: put the validator's key there, as CometBFT or tmkms wrote it"
+            "the file is empty. Use the validator's key file exactly as CometBFT or tmkms wrote it"
                 .to_owned(),
         );
     }
@@ -94,7 +96,8 @@ pub(super) fn parse(
     // The error of serde is left out, because it quotes values.
     let raw: Raw<'_> = serde_json::from_str(&text).map_err(|error| {
         format!(
-            "not a priv_validator_key.json (line {}, column {}); take the file as CometBFT wrote it",
+            "not a priv_validator_key.json (line {}, column {}). Use the file exactly as CometBFT \
+             wrote it",
             error.line(),
             error.column()
         )
@@ -102,15 +105,16 @@ pub(super) fn parse(
     let private = raw.priv_key.tag;
     let algorithm = algorithm("PrivKey", private).ok_or_else(|| {
         format!(
-            "its priv_key is of type {private:?}; keys that can be used are Ed25519, Secp256k1, Secp256k1eth, \
-             MlDsa65 and Bls12_381"
+            "priv_key has the unsupported type {private:?}. The supported types are Ed25519, \
+             Secp256k1, Secp256k1eth, MlDsa65 and Bls12_381"
         )
     })?;
     if let Some(Typed { tag: public, .. }) = raw.pub_key
         && self::algorithm("PubKey", public) != Some(algorithm)
     {
         return Err(format!(
-            "its priv_key is of type {private:?} and its pub_key of {public:?}: the file was put together from two"
+            "priv_key has type {private:?}, but pub_key has type {public:?}. The file mixes two \
+             different keys"
         ));
     }
     let secret = secret(algorithm, raw.priv_key.value)?;
@@ -118,16 +122,15 @@ pub(super) fn parse(
     match raw.pub_key {
         Some(public) if public_key(algorithm, public.value)? != derived => {
             return Err(
-                "its pub_key is not the public key of its priv_key: the file was put together from two"
-                    .to_owned(),
+                "pub_key does not match priv_key. The file mixes two different keys".to_owned()
             );
         }
         // CometBFT writes such a file for another key.
         None if expected.is_none() => {
             return Err(
-                "it has a priv_key and no pub_key, like CometBFT's node_key.json, and the key in that signs no \
-                 block: take priv_validator_key.json. If this is the validator's key all the same, add the pub_key \
-                 that the chain shows for it"
+                "the file has a priv_key but no pub_key, like CometBFT's node_key.json, which is \
+                 not a validator key. Use priv_validator_key.json. If this really is the \
+                 validator's key, add the pub_key that the chain shows for it"
                     .to_owned(),
             );
         }
@@ -140,7 +143,8 @@ pub(super) fn parse(
     };
     match raw.address {
         Some(found) if !found.is_empty() && !is_its(found) => Err(format!(
-            "its address {found} is not that of its key, {expected}: the file was put together from two"
+            "the address {found} does not match the key's address {expected}. The file mixes two \
+             different keys"
         )),
         _ => Ok((secret, derived)),
     }
@@ -180,9 +184,7 @@ fn secret(algorithm: Algorithm, value: &str) -> Result<Secret, String> {
     if algorithm == Algorithm::Ed25519
         && secret.public_key().is_none_or(|key| key.as_bytes() != public)
     {
-        return Err(
-            "the two halves of its priv_key do not belong together: the file is damaged".to_owned()
-        );
+        return Err("the file is damaged: the two halves of priv_key do not match".to_owned());
     }
     Ok(secret)
 }
@@ -197,11 +199,11 @@ fn public_key(algorithm: Algorithm, value: &str) -> Result<PublicKey, String> {
 
 /// The error for a value that is no base64, or truncated.
 fn damaged(field: &str, expected: usize) -> String {
-    format!("the value of its {field} is not {expected} bytes in base64: the file is damaged")
+    format!("the file is damaged: {field} is not {expected} bytes in base64")
 }
 
 fn no_private_key(algorithm: Algorithm) -> String {
-    format!("the value of its priv_key is no {algorithm} private key: the file is damaged")
+    format!("the file is damaged: priv_key is not a valid {algorithm} private key")
 }
 
 /// The order of the group, little-endian.
@@ -305,7 +307,7 @@ mod tests {
     #[test]
     fn a_key_without_its_public_key_is_taken_only_where_that_is_known() {
         let alone = file().replace("\"pub_key\"", "\"other\"");
-        assert!(refusal(&alone).contains("a priv_key and no pub_key"));
+        assert!(refusal(&alone).contains("a priv_key but no pub_key"));
         let public = PublicKey::ed25519(SigningKey::from_bytes(&seed()).verifying_key().to_bytes());
         assert_eq!(parse(&alone, Some(&public)).unwrap().1, public);
     }
@@ -315,10 +317,13 @@ mod tests {
         for found in ["tendermint/PrivKeySr25519", "PrivKeyEd25519", "tendermint/PubKeyEd25519"] {
             let text = file().replace("tendermint/PrivKeyEd25519", found);
             let refused = refusal(&text);
-            assert!(refused.contains(&format!("its priv_key is of type {found:?};")), "{refused}");
+            assert!(
+                refused.contains(&format!("priv_key has the unsupported type {found:?}.")),
+                "{refused}"
+            );
         }
         let text = file().replace("tendermint/PubKeyEd25519", "tendermint/PubKeySecp256k1");
-        assert!(refusal(&text).contains("and its pub_key of \"tendermint/PubKeySecp256k1\""));
+        assert!(refusal(&text).contains("but pub_key has type \"tendermint/PubKeySecp256k1\""));
     }
 
     #[test]
@@ -345,14 +350,14 @@ mod tests {
         let with = |bytes: &[u8]| file().replace(&private, &BASE64.encode(bytes));
         let mut halves = [seed(), public].concat();
         halves[63] ^= 1;
-        assert!(refusal(&with(&halves)).contains("two halves of its priv_key"));
+        assert!(refusal(&with(&halves)).contains("two halves of priv_key"));
         let short = damaged("priv_key", 64);
         assert_eq!(refusal(&with(&seed())), short);
         assert_eq!(refusal(&file().replace(&private, "!")), short);
         let other = file().replace(&BASE64.encode(public), &BASE64.encode([5; 32]));
-        assert!(refusal(&other).contains("its pub_key is not the public key of its priv_key"));
+        assert!(refusal(&other).contains("pub_key does not match priv_key"));
         let address = file().replace("56475AA7", "56475AA8");
-        assert!(refusal(&address).contains("its address 56475AA8"));
+        assert!(refusal(&address).contains("the address 56475AA8"));
     }
 
     #[test]

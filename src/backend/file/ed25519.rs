@@ -27,13 +27,14 @@ impl Ed25519Secret {
     /// Parses a key in base64. `expected` is its public key, if that is known.
     pub(super) fn parse(text: &str, expected: Option<&PublicKey>) -> Result<Self, String> {
         let decoded = base64_bytes(text).ok_or(
-            "neither a priv_validator_key.json nor a key in base64; take the file as CometBFT or tmkms wrote it",
+            "neither a priv_validator_key.json nor a key in base64. Use the file exactly as \
+             CometBFT or tmkms wrote it",
         )?;
         let found = decoded.len();
         let other_length = || {
             format!(
-                "base64 of {found} bytes; an Ed25519 key has 32 (seed), 64 (seed and public key), or 96 that end in \
-                 its public key (tmkms, from a YubiHSM)"
+                "the file decodes to {found} bytes. An Ed25519 key has 32 bytes (seed), 64 (seed \
+                 and public key), or 96 that end with its public key (tmkms, from a YubiHSM)"
             )
         };
         let (first, rest) = decoded.split_first_chunk::<32>().ok_or_else(other_length)?;
@@ -45,14 +46,16 @@ impl Ed25519Secret {
                     return Ok(Self::Seed(seed));
                 }
                 let expected = expected.ok_or(
-                    "its 64 bytes are not a seed with its public key; they can be an expanded key (tmkms, `cosigner share \
-                     combine`), or damaged, and only the public key tells: set public_key for this chain, or give \
-                     `cosigner init` the flag --public-key",
+                    "the file's 64 bytes are not a seed with its public key. They are either an \
+                     expanded key (from tmkms or `cosigner share combine`) or damaged. The public \
+                     key is needed to check this: set public_key for this chain, or pass \
+                     --public-key to `cosigner init`",
                 )?;
                 Self::expanded(first, second, expected.as_bytes())?.ok_or_else(|| {
                     format!(
-                        "its 64 bytes are neither a seed with its public key nor an expanded key whose public key is \
-                         the expected {}: the file is damaged, or another key's",
+                        "the file's 64 bytes are neither a seed with its public key nor an \
+                         expanded key for the expected public key {}. The file is damaged or holds \
+                         a different key",
                         expected.base64()
                     )
                 })
@@ -93,8 +96,8 @@ impl Ed25519Secret {
                 return Ok(Some(Self::Expanded(key, public)));
             };
             return Err(format!(
-                "an expanded key with {known} where its secret prefix belongs: every signature with it would give the \
-                 key away, so it is never used"
+                "the file holds an expanded key with {known} in place of the secret prefix. Any \
+                 signature would reveal the private key, so cosigner refuses to use it"
             ));
         }
         Ok(None)

@@ -123,7 +123,7 @@ fn an_expanded_key_with_a_prefix_that_everybody_knows_is_never_used() {
     {
         let content = BASE64.encode([&expanded[..32], &prefix].concat());
         let text = refusal(&content, Some(&public()));
-        assert!(text.contains(name) && text.contains("give the key away"), "{text}");
+        assert!(text.contains(name) && text.contains("reveal the private key"), "{text}");
     }
 }
 
@@ -142,9 +142,9 @@ fn what_is_no_ed25519_key_is_refused_by_its_name_or_length() {
     for name in ["tendermint/PrivKeyRsa", "tendermint/PrivKeySr25519"] {
         assert!(refusal(&json(name), None).contains(name));
     }
-    assert!(refusal(&BASE64.encode([1; 33]), None).contains("base64 of 33 bytes"));
-    assert!(refusal(&BASE64.encode([1; 96]), None).contains("base64 of 96 bytes"));
-    assert!(refusal(&"A".repeat(1000), None).contains("base64 of 750 bytes"));
+    assert!(refusal(&BASE64.encode([1; 33]), None).contains("decodes to 33 bytes"));
+    assert!(refusal(&BASE64.encode([1; 96]), None).contains("decodes to 96 bytes"));
+    assert!(refusal(&"A".repeat(1000), None).contains("decodes to 750 bytes"));
     assert!(refusal("not base64", None).contains("neither a priv_validator_key.json"));
     assert!(refusal("\n", None).contains("the file is empty"));
     assert!(refusal("{}", None).contains("not a priv_validator_key.json"));
@@ -247,10 +247,10 @@ fn files_of_other_algorithms_that_are_damaged_or_put_together_are_refused() {
             text
         };
         let mixed = text.replace(&of(&public), &of(&other));
-        assert!(refused(&mixed).contains("put together from two"));
+        assert!(refused(&mixed).contains("mixes two different keys"));
         let address = hex::encode_upper(public.address());
         let mixed = text.replace(&address, &hex::encode_upper(other.address()));
-        assert!(refused(&mixed).contains("its address"));
+        assert!(refused(&mixed).contains("the key's address"));
         let cut = text.replace("\"value\":\"", "\"value\":\"AAAA");
         assert!(refused(&cut).contains("the file is damaged"));
         let wrong = open_as(algorithm, &other_text, Some(&public)).err().unwrap();
@@ -264,7 +264,7 @@ fn scalars_that_are_no_private_keys_are_refused() {
     for algorithm in [Algorithm::Secp256k1, Algorithm::Secp256k1Eth] {
         let refused = |content: &str| open_as(algorithm, content, None).err().unwrap().to_string();
         for scalar in ["00".repeat(32).as_str(), order, "ff".repeat(32).as_str()] {
-            assert!(refused(scalar).contains("no private key of secp256k1"), "{scalar}");
+            assert!(refused(scalar).contains("not a valid secp256k1 private key"), "{scalar}");
         }
         for form in ["0x", "07", &"07".repeat(33), "not hex", &BASE64.encode([7; 64])] {
             assert!(refused(form).contains("32 bytes in hex"), "{form}");
@@ -288,18 +288,18 @@ fn packed_ml_dsa_keys_that_are_none_are_refused() {
         for byte in [0x09, 0x90, 0xff] {
             let mut bad = packed.clone();
             bad[at] = byte;
-            assert!(refused(&bad).contains("no ML-DSA-65 private key"), "{at}: {byte:x}");
+            assert!(refused(&bad).contains("not a valid ML-DSA-65 private key"), "{at}: {byte:x}");
         }
     }
     assert!(refused(&packed[1..]).contains("4032 bytes"));
-    assert!(refused(&[0xff; 4032]).contains("no ML-DSA-65 private key"));
+    assert!(refused(&[0xff; 4032]).contains("not a valid ML-DSA-65 private key"));
     // ρ, tr, s1, t0 of another key. (Another s2 may leave the public key as it is.)
     for part in [0..32, 64..128, 128..768, 1536..4032] {
         let mut mixed = packed.clone();
         mixed[part.clone()].copy_from_slice(&other[part.clone()]);
         let content = BASE64.encode(&mixed);
         let refused = open_as(Algorithm::MlDsa65, &content, None).err().unwrap().to_string();
-        assert!(refused.contains("makes signatures that do not verify"), "{part:?}: {refused}");
+        assert!(refused.contains("produces invalid signatures"), "{part:?}: {refused}");
     }
 }
 

@@ -135,7 +135,7 @@ impl Held {
         let token = self.context.get_token_info(self.slot).map_err(fault)?;
         if token.serial_number() != self.serial {
             return Err(KeyFault::Unreachable(format!(
-                "the token in slot {} is now another one (serial {:?}, was {:?})",
+                "the token in slot {} has been replaced (serial {:?}, previously {:?})",
                 self.slot,
                 token.serial_number(),
                 self.serial

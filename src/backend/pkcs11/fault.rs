@@ -29,7 +29,7 @@ pub(super) fn fault(error: Error) -> KeyFault {
         | RvError::FunctionFailed => KeyFault::Unreachable(text),
         value if is_pin(value) => KeyFault::Pin(text),
         RvError::UserPinNotInitialized => {
-            KeyFault::Pin(format!("{text}: the token has no user PIN yet, set one"))
+            KeyFault::Pin(format!("{text}. The token has no user PIN yet. Set one"))
         }
         RvError::KeyFunctionNotPermitted
         | RvError::KeyTypeInconsistent
@@ -38,7 +38,7 @@ pub(super) fn fault(error: Error) -> KeyFault {
         | RvError::MechanismInvalid
         | RvError::MechanismParamInvalid
         | RvError::FunctionNotSupported => KeyFault::Unfit(format!(
-            "{text}; needed are CKM_EDDSA for an Ed25519 key, CKM_ECDSA for a secp256k1 one"
+            "{text}. An Ed25519 key requires CKM_EDDSA, and a secp256k1 key requires CKM_ECDSA"
         )),
         _ => KeyFault::Other(text),
     }
@@ -59,7 +59,7 @@ pub(super) const fn is_pin(value: &RvError) -> bool {
 /// Names the call and its return value as the PKCS#11 standard does: `PinIncorrect` becomes
 /// `CKR_PIN_INCORRECT`.
 pub(super) fn returned(value: &RvError, function: Function) -> String {
-    let mut name = format!("C_{function:?} gave CKR");
+    let mut name = format!("C_{function:?} returned CKR");
     for c in format!("{value:?}").chars() {
         if c.is_ascii_uppercase() {
             name.push('_');
@@ -80,7 +80,7 @@ mod tests {
     #[test]
     fn names_the_return_value_as_the_standard_does() {
         let text = of(RvError::DeviceRemoved).to_string();
-        assert_eq!(text, "cannot be reached: C_Sign gave CKR_DEVICE_REMOVED");
+        assert_eq!(text, "cannot be reached: C_Sign returned CKR_DEVICE_REMOVED");
     }
 
     #[test]

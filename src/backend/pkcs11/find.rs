@@ -45,10 +45,15 @@ pub(super) fn token(context: &Pkcs11, token: &Token) -> Result<(Slot, String), K
     let serials: Vec<&str> = found.iter().map(|(_, serial)| serial.as_str()).collect();
     Err(KeyFault::NotFound(match found.as_slice() {
         [(slot, serial)] => return Ok((*slot, serial.clone())),
-        [] if others.is_empty() => format!("no token with label {label:?}, and no other one"),
-        [] => format!("no token with label {label:?}; there are: {}", others.join(", ")),
+        [] if others.is_empty() => {
+            format!("no token with label {label:?} was found, and there are no other tokens")
+        }
+        [] => {
+            format!("no token with label {label:?} was found. Other tokens: {}", others.join(", "))
+        }
         _ => format!(
-            "{} tokens have the label {label:?} (serial numbers {}); name one by its slot instead",
+            "{} tokens have the label {label:?} (serial numbers {}). Select one by its slot \
+             instead",
             found.len(),
             serials.join(", ")
         ),
@@ -77,11 +82,13 @@ pub(super) fn key(
         return Err(no_such_key(source, &of_type, &others));
     };
     if key.signs == Some(false) {
-        return Err(KeyFault::Unfit(format!("{key} has CKA_SIGN false: it may not sign")));
+        return Err(KeyFault::Unfit(format!(
+            "{key} has CKA_SIGN false, so it is not allowed to sign"
+        )));
     }
     if key.always_authenticates {
         return Err(KeyFault::Unfit(format!(
-            "{key} has CKA_ALWAYS_AUTHENTICATE: it wants its PIN for every signature"
+            "{key} has CKA_ALWAYS_AUTHENTICATE, so it requires the PIN for every signature"
         )));
     }
     Ok((*object, public_key(session, key, algorithm)?))
@@ -113,16 +120,17 @@ fn public_key(
     match points.as_slice() {
         [point] => key_of_point(algorithm, point).ok_or_else(|| {
             KeyFault::Unfit(format!(
-                "{key} has a CKA_EC_POINT of {} bytes: not an {algorithm} key",
+                "{key} has a CKA_EC_POINT of {} bytes that is not a valid {algorithm} public key",
                 point.len()
             ))
         }),
         [] => Err(KeyFault::NotFound(format!(
-            "{key} has no public key object with its CKA_ID and no CKA_EC_POINT of its own: \
-             write its public key into the token"
+            "{key} has no CKA_EC_POINT, and no public key object has its CKA_ID. Write its public \
+             key to the token"
         ))),
         several => Err(KeyFault::NotFound(format!(
-            "{key} has {} different public keys with its CKA_ID: remove those that are not its own",
+            "{key} shares its CKA_ID with {} different public keys. Remove the public keys that do \
+             not belong to it",
             several.len()
         ))),
     }
@@ -144,15 +152,15 @@ fn no_such_key(
         ([], others) => {
             let kinds = others.iter().map(|(_, key)| format!("{key} is {}", key.kind()));
             KeyFault::Unfit(format!(
-                "{}, but algorithm = \"{}\" is set, which takes {}: set the key's algorithm, or name \
-                 another key",
+                "{}, but algorithm = \"{}\" requires {}. Correct `algorithm`, or select another \
+                 key",
                 kinds.collect::<Vec<_>>().join(", "),
                 source.algorithm,
                 kind_of(source.algorithm),
             ))
         }
         (several, _) => KeyFault::NotFound(format!(
-            "{} private keys have {wanted}: {}; give key_label and key_id so that one is left",
+            "{} private keys have {wanted}: {}. Set key_label and key_id to select exactly one",
             several.len(),
             list(several)
         )),
@@ -187,8 +195,8 @@ impl KeyAttributes {
         let known = [Algorithm::Ed25519, Algorithm::Secp256k1];
         match (known.into_iter().find(|known| self.is_of(*known)), self.key_type) {
             (Some(known), _) => kind_of(known).to_owned(),
-            (None, Some(other)) => format!("a key of another kind ({other})"),
-            (None, None) => "a key of a kind that the token does not tell".to_owned(),
+            (None, Some(other)) => format!("a key of another type ({other})"),
+            (None, None) => "a key of unknown type".to_owned(),
         }
     }
 

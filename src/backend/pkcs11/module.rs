@@ -40,7 +40,7 @@ pub(super) type Epoch = Arc<()>;
 
 /// A connection belongs to an earlier run of the module, so it was not used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("its module was started anew for another key")]
+#[error("the PKCS#11 module was reinitialized for another key")]
 pub(super) struct Stale;
 
 #[derive(Default)]
@@ -169,7 +169,7 @@ impl Module {
         }
         library.run = None;
         library.reset = Some(Instant::now());
-        tracing::debug!(module = %self.path.display(), "PKCS#11 module started anew");
+        tracing::debug!(module = %self.path.display(), "PKCS#11 module reinitialized");
         context.finalize().map(|()| true).map_err(fault)
     }
 }

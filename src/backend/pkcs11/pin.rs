@@ -59,7 +59,7 @@ pub(super) fn login(
             refused.insert(token.serial_number(), &text);
             let said = returned(&value, function);
             Err(KeyFault::Pin(format!(
-                "{of}: {said}; put the right one into {}. This one is not tried again",
+                "{of}: {said}. The rejected PIN will not be retried. Put the correct PIN in {}",
                 place(pin)
             )))
         }
@@ -71,20 +71,21 @@ impl PinState {
     fn allows_a_try(&self, of: &str, pin: &Pin) -> Result<(), KeyFault> {
         if self.locked {
             return Err(KeyFault::Pin(format!(
-                "{of} has locked its user PIN (CKF_USER_PIN_LOCKED); unlock it with the SO PIN. \
-                 It is not tried meanwhile"
+                "{of} has locked its user PIN (CKF_USER_PIN_LOCKED). Unlock it with the SO PIN. No \
+                 login is attempted until then"
             )));
         }
         if self.refused {
             return Err(KeyFault::Pin(format!(
-                "{of} has refused the PIN that is in {}; it is not tried again before another one is there",
+                "{of} has already rejected this PIN, so it will not be retried. Put the correct \
+                 PIN in {}",
                 place(pin)
             )));
         }
         if self.final_try {
             return Err(KeyFault::Pin(format!(
-                "{of} would lock itself at one more wrong PIN (CKF_USER_PIN_FINAL_TRY), so none is tried: \
-                 log in once by hand with the right one"
+                "{of} will lock after one more wrong PIN (CKF_USER_PIN_FINAL_TRY), so no login is \
+                 attempted. Log in once manually with the correct PIN"
             )));
         }
         Ok(())
@@ -110,13 +111,13 @@ fn read(pin: &Pin) -> Result<Zeroizing<String>, KeyFault> {
     // A line end comes from an editor or `echo` and is not part of the PIN.
     let line = text.trim_start_matches('\u{feff}').trim_end_matches(['\n', '\r']);
     if line.is_empty() {
-        return Err(KeyFault::Pin(format!("there is none in {}", place(pin))));
+        return Err(KeyFault::Pin(format!("the PIN is empty. Set it in {}", place(pin))));
     }
     // Refuse a PIN that is certainly wrong, because the token counts each attempt.
     if line.chars().any(char::is_control) {
         return Err(KeyFault::Pin(format!(
-            "what is in {} is several lines, or has another control character in it, so it is offered to no token: \
-             write the PIN there in one line, and nothing else",
+            "the PIN contains a line break or another control character, so it was not sent to the \
+             token. Put only the PIN, on one line, in {}",
             place(pin)
         )));
     }
@@ -125,8 +126,8 @@ fn read(pin: &Pin) -> Result<Zeroizing<String>, KeyFault> {
 
 fn place(pin: &Pin) -> String {
     match pin {
-        Pin::Inline(_) => "cosigner.toml (and start again)".to_owned(),
-        Pin::Env(name) => format!("the environment variable {name} (and start again)"),
+        Pin::Inline(_) => "cosigner.toml and restart cosigner".to_owned(),
+        Pin::Env(name) => format!("the environment variable {name} and restart cosigner"),
         Pin::File(path) => path.display().to_string(),
     }
 }
@@ -155,10 +156,10 @@ mod tests {
         said(false, false, false).unwrap();
         for (locked, refused, final_try, word) in [
             (true, false, false, "CKF_USER_PIN_LOCKED"),
-            (false, true, false, "not tried again"),
+            (false, true, false, "not be retried"),
             (false, false, true, "CKF_USER_PIN_FINAL_TRY"),
             (true, true, true, "CKF_USER_PIN_LOCKED"),
-            (false, true, true, "not tried again"),
+            (false, true, true, "not be retried"),
         ] {
             let fault = said(locked, refused, final_try).unwrap_err();
             assert!(matches!(&fault, KeyFault::Pin(text) if text.contains(word)), "{fault}");
@@ -175,7 +176,7 @@ mod tests {
         }
         for content in ["4321\n5678", "\n4321", "4321\t", "4\u{0}3\u{0}2\u{0}1\u{0}"] {
             let refused = in_file(content.as_bytes(), 0o600).unwrap_err().to_string();
-            assert!(refused.contains("in one line") && !refused.contains("4321"), "{refused}");
+            assert!(refused.contains("on one line") && !refused.contains("4321"), "{refused}");
         }
     }
 
@@ -183,9 +184,9 @@ mod tests {
     fn says_what_is_wrong_with_where_the_pin_is_and_never_the_pin() {
         let loose = in_file(b"secret-pin", 0o644).unwrap_err().to_string();
         assert!(loose.contains("run: chmod 0600") && !loose.contains("secret-pin"), "{loose}");
-        assert!(in_file(b"\n", 0o600).unwrap_err().to_string().contains("there is none"));
+        assert!(in_file(b"\n", 0o600).unwrap_err().to_string().contains("the PIN is empty"));
         let binary = in_file(b"secret-pin\xff", 0o600).unwrap_err().to_string();
-        assert!(binary.contains("not text in UTF-8") && !binary.contains("secret-pin"), "{binary}");
+        assert!(binary.contains("not UTF-8 text") && !binary.contains("secret-pin"), "{binary}");
         let unset = read(&Pin::Env("COSIGNER_NO_SUCH_PIN".to_owned())).unwrap_err();
         assert!(matches!(&unset, KeyFault::Pin(text) if text.contains("COSIGNER_NO_SUCH_PIN")));
         let inline = Pin::Inline(Zeroizing::new("secret-pin".to_owned()));

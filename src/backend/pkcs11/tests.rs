@@ -101,7 +101,7 @@ fn what_is_not_there_or_not_unique_or_no_ed25519_key_is_refused_by_name() {
             assert!(refused.contains(word), "{refused}");
         }
         bench.generate_type(LABEL, "nist", "04", "EC:secp256r1");
-        for (label, found) in [("nist", "of another kind"), ("twin", "CKK_EC_EDWARDS")] {
+        for (label, found) in [("nist", "of another type"), ("twin", "CKK_EC_EDWARDS")] {
             let algorithm = Algorithm::Secp256k1;
             let source = Pkcs11Source { algorithm, ..bench.source(Some(label), None) };
             let refused = bench.refusal(&source);
@@ -155,7 +155,7 @@ fn a_refused_pin_is_offered_to_its_token_once() {
             let fault = key.health().unwrap_err();
             assert_eq!(fault.word(), "pin");
             let text = fault.to_string();
-            assert!(text.contains("not tried again") && text.contains(LABEL), "{text}");
+            assert!(text.contains("not be retried") && text.contains(LABEL), "{text}");
             assert!(!text.contains("wrong-pin"), "{text}");
         }
         // Nor by another key of the same token.
@@ -186,7 +186,7 @@ fn without_its_public_key_a_key_must_be_reachable() {
             ..bench.source(Some("key"), None)
         };
         let refused = bench.refusal(&wrong);
-        assert!(refused.contains("C_Login gave CKR_PIN_INCORRECT"), "{refused}");
+        assert!(refused.contains("C_Login returned CKR_PIN_INCORRECT"), "{refused}");
         assert!(!refused.contains("wrong-pin"), "{refused}");
     });
 }
@@ -204,7 +204,10 @@ fn a_token_that_was_away_is_found_again() {
             bench.take_away();
             let fault = key.health().unwrap_err();
             assert_eq!(fault.word(), "unreachable");
-            assert!(fault.to_string().contains("C_GetTokenInfo gave CKR_GENERAL_ERROR"), "{fault}");
+            assert!(
+                fault.to_string().contains("C_GetTokenInfo returned CKR_GENERAL_ERROR"),
+                "{fault}"
+            );
             let fault = key.health().unwrap_err();
             assert_eq!(fault.word(), "not_found");
             assert!(fault.to_string().contains("no token with label"), "{fault}");

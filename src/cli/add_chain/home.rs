@@ -106,7 +106,7 @@ impl TakenHome {
             // One that is not there is said below.
             if !seen.insert(fs::canonicalize(path).unwrap_or_else(|_| path.clone())) {
                 return Err(Failure::usage(format!(
-                    "{} is named twice; name each member's home once",
+                    "{} is listed twice. List each cosigner's home directory once",
                     path.display()
                 )));
             }
@@ -116,7 +116,8 @@ impl TakenHome {
             // Of a home that cannot be read, `take` says why.
             if matches!(file.try_exists(), Ok(false)) {
                 return Err(Failure::usage(format!(
-                    "--join: {}: not found; name the homes of the cluster's members, as `split-key` or `init` wrote them",
+                    "--join: {}: not found. Pass the cosigners' home directories, as created by \
+                     `cosigner split-key` or `cosigner init`",
                     file.display()
                 )));
             }
@@ -137,7 +138,8 @@ impl TakenHome {
     /// Of a member list that is not this home's.
     pub(in crate::cli) fn other_cluster(&self) -> Failure {
         Failure::refused(format!(
-            "{}: this is for another cluster: its members or their certificates are not those of this home",
+            "{}: the key was prepared for another cluster. Its members or their certificates do \
+             not match this home directory",
             self.root().display()
         ))
     }
@@ -170,8 +172,9 @@ impl TakenHome {
             Some(share) => Some((share, list_in_force.clone())),
             None => {
                 return Err(Failure::refused(format!(
-                    "{}: cluster.toml has chain {chain}, but this home has no share of its key: restore keys/ from its \
-                     backup, or import the share's file with `cosigner share import`",
+                    "{}: cluster.toml lists chain {chain}, but this cosigner has no share of its \
+                     key. Restore keys/ from a backup, or import the share file with `cosigner \
+                     share import`",
                     self.root().display()
                 )));
             }
@@ -221,8 +224,9 @@ impl TakenHome {
             return Ok(());
         }
         Err(Failure::refused(format!(
-            "{}: this key of chain {chain} has left the member list, and the members have changed. It cannot come back, because \
-             backups from before could sign beside the present members: make a new cluster for it",
+            "{}: this key of chain {chain} was dropped from the member list, and the membership \
+             has changed. The key cannot be added again, because old backups could sign alongside \
+             the current cosigners. Create a new cluster for it",
             self.root().display()
         )))
     }
@@ -237,8 +241,9 @@ impl TakenHome {
             return Ok(());
         };
         Err(Failure::refused(format!(
-            "{}: this key of chain {chain} has left the member list after its shares were renewed (generation {latest}). It cannot \
-             come back with new shares, because backups of those from before could sign beside them: make a new cluster for it",
+            "{}: this key of chain {chain} was dropped from the member list after a reshare (share \
+             generation {latest}). The key cannot be added again with new shares, because backups \
+             of the old shares could sign alongside them. Create a new cluster for it",
             self.root().display()
         )))
     }
@@ -287,8 +292,8 @@ impl TakenHome {
                 Ok(Some(Watermark::Create(floor)))
             }
             (Err(error), None) if is_missing(&error) => Err(Failure::usage(format!(
-                "{}: there is no watermark of chain {chain}, and the file does not say where to begin: give --state-height H, \
-                     a height that the chain has not reached",
+                "{}: chain {chain} has no watermark, and the file does not provide one. Pass \
+                 --state-height H with a height that the chain has not reached",
                 self.root().display()
             ))),
             (Err(source), _) => Err(LoadError::Watermark {
@@ -343,7 +348,7 @@ impl Change<'_> {
     pub(super) fn line(&self) -> String {
         let Self { home, watermark, share, list, settings, .. } = self;
         let had = match (watermark, share, list, settings) {
-            (None, None, None, None) => "  (had all of it)",
+            (None, None, None, None) => "  (already up to date)",
             _ => "",
         };
         format!("cosigner {:<2} {}{had}\n", home.me, home.root().display())
@@ -353,10 +358,12 @@ impl Change<'_> {
 fn alone(home: &Home) -> Failure {
     let (home, settings) = (home.root().display(), home.cosigner_toml());
     Failure::usage(format!(
-        "{home}: this node signs alone, it has no cluster.toml, and no other homes to join. For another chain stop it, add a \
-         second [[chain]] with its key, and its [[validator]], to {} by hand, then run: cosigner state init --home {home} \
-         --chain-id CHAIN --height H (or --never-signed), and cosigner config check --home {home}. Or make another home with \
-         `cosigner init`",
+        "{home} belongs to a standalone signer, not to a cluster. To add a chain, stop the signer \
+         and add a [[chain]] table with the key and a [[validator]] table to {}. Then run:\n  \
+         cosigner state init --home {home} --chain-id CHAIN --height H\n  \
+         cosigner config check --home {home}\n\
+         If the key has never signed, use --never-signed instead of --height. Alternatively, \
+         create a separate home directory with `cosigner init`",
         settings.display()
     ))
 }

@@ -16,8 +16,9 @@ pub(in crate::cli) fn extended(list: &Cluster, key: ClusterKey) -> Result<Cluste
     if !idle.is_empty() {
         let have = members_and_verb(idle, "has", "have");
         return Err(Failure::refused(format!(
-            "{have} no share of the other keys, and all keys have the same holders: run `cosigner reshare --add` or \
-             `cosigner member remove` first"
+            "{have} no share of the existing keys, but all keys must be held by the same \
+             cosigners. First finish the membership change with `cosigner reshare --add`, or undo \
+             it with `cosigner member remove`"
         )));
     }
     let listed = list.keys().get(&key.chain);
@@ -44,9 +45,11 @@ pub(in crate::cli) fn check_unused(
     let others = others.into_iter().map(|(chain, listed)| (chain, &listed.public_key));
     match ConsensusKeys::new(others).chain_of(key) {
         Some(known) => Err(Failure::refused(format!(
-            "{}: this key is that of chain {known}, which this home serves: each chain has a key of its own, or one chain's \
-             signer could be used against the other. If {known} has ended, and its validators go on under another chain id, take \
-             its [[chain]] and [[validator]]s out of cosigner.toml of every member first",
+            "{}: this cosigner already uses this key for chain {known}. Each chain needs its own \
+             key, or one chain's signer could be used against the other chain. If {known} has \
+             ended and continues under a new chain ID, first run `cosigner chain remove --chain-id \
+             {known}`. If the cosigners are stopped, remove its [[chain]] and [[validator]] tables \
+             from every cosigner.toml instead",
             home.display()
         ))),
         None => Ok(()),
@@ -55,8 +58,10 @@ pub(in crate::cli) fn check_unused(
 
 fn serves_otherwise(home: &Path, chain: &ChainId) -> Failure {
     Failure::refused(format!(
-        "{} serves chain {chain} with another key or threshold. If the validator has a new key, take [[chain]] and \
-         [[validator]]s of {chain} out of cosigner.toml of every member first; the shares of the old key are kept",
+        "{} already serves chain {chain} with a different key or threshold. If the validator has a \
+         new key, first run `cosigner chain remove --chain-id {chain}`. If the cosigners are \
+         stopped, remove its [[chain]] and [[validator]] tables from every cosigner.toml instead. \
+         The shares of the old key are kept",
         home.display()
     ))
 }
@@ -80,7 +85,7 @@ pub(super) fn joined<'h>(
     for home in homes {
         if let Some(other) = of_member.insert(home.me, home) {
             return Err(Failure::usage(format!(
-                "{} and {} are both the home of member {}; name each member's home once",
+                "{} and {} both belong to cosigner {}. List each cosigner's home directory once",
                 other.root().display(),
                 home.root().display(),
                 home.me
@@ -89,7 +94,7 @@ pub(super) fn joined<'h>(
     }
     let newest = homes.iter().max_by_key(|home| home.list.serial());
     let newest = newest
-        .ok_or_else(|| Failure::usage("--join needs the homes of all members of the cluster"))?;
+        .ok_or_else(|| Failure::usage("--join needs the home directories of all cosigners"))?;
     for home in homes {
         if home.list.members_hash() != newest.list.members_hash() {
             return Err(different(newest, home));
@@ -98,8 +103,9 @@ pub(super) fn joined<'h>(
     let members = newest.list.members();
     if let Some(&absent) = members.keys().find(|member| !of_member.contains_key(member)) {
         return Err(Failure::usage(format!(
-            "the homes of all {} members are needed, that of member {absent} is missing. If they are on other machines, \
-             use --members cluster.toml, which writes a file for each of them",
+            "--join needs the home directories of all {} cosigners, but cosigner {absent} is \
+             missing. If they are on other machines, use `cosigner split-key --members \
+             cluster.toml` for a split key. For a whole key, see docs/chains.md",
             members.len()
         )));
     }
@@ -110,8 +116,8 @@ pub(super) fn joined<'h>(
         }
         return match homes.iter().find(|home| home.list != newest.list) {
             Some(_) if listed.is_some() => Err(Failure::refused(format!(
-                "cluster.toml of {} has chain {chain} with another key or threshold: finish that first, with the same command and \
-                 the key that was given then",
+                "cluster.toml in {} already has chain {chain} with a different key or threshold, \
+                 from an unfinished command. First run that command again with its original key",
                 newest.root().display()
             ))),
             Some(other) => Err(different(newest, other)),
@@ -132,8 +138,9 @@ pub(super) fn joined<'h>(
 
 fn different(newer: &TakenHome, other: &TakenHome) -> Failure {
     Failure::refused(format!(
-        "{} and {} have different cluster.toml (editions {} and {}): the same bytes belong \
-         on every member. Finish what was begun with the newer one, or copy it over the older one",
+        "{} and {} have different cluster.toml files (membership versions {} and {}). The file \
+         must be identical on all cosigners. Finish the change that created the newer file, or \
+         copy the newer file over the older one",
         newer.root().display(),
         other.root().display(),
         newer.list.serial(),
@@ -158,8 +165,9 @@ pub(super) fn takes_over(
         return match lost {
             None => Ok(true),
             Some(lost) => Err(Failure::refused(format!(
-                "{root}: the new member list (edition {}) does not have the key of chain {lost} as the present one does: it was made \
-                 from an older cluster.toml. Make it again, from the present one",
+                "{root}: the new member list (membership version {}) does not match the current \
+                 one for chain {lost}, because it was created from an outdated cluster.toml. Split \
+                 the key again with the current cluster.toml",
                 next.serial()
             ))),
         };
@@ -169,12 +177,12 @@ pub(super) fn takes_over(
         return Ok(false);
     }
     let present = match present {
-        Some(_) => "has another key or other shares for",
+        Some(_) => "has a different key or different shares for",
         None => "does not have",
     };
     Err(Failure::refused(format!(
-        "{root}: this was made for edition {} of the member list, and this home has edition {}, which {present} chain \
-         {chain}: make it again, from the present cluster.toml",
+        "{root}: the key was prepared for membership version {}, but this cosigner has version {}, \
+         which {present} chain {chain}. Split the key again with the current cluster.toml",
         next.serial(),
         own.serial()
     )))

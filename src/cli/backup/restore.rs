@@ -29,14 +29,17 @@ use crate::watermark::Record;
 
 const WORD: &str = "restore";
 
-/// Make a home from a file of `cosigner backup`
+/// Restore a home directory from a backup
 ///
-/// The home must have no settings, keys or state. Make sure first that the previous machine can never start again.
+/// Make sure first that the previous machine can never start again. The home directory must not
+/// contain settings, keys or state.
 ///
-/// A member of a cluster gets an empty signing state, and recovers it from the other cosigners at its start. Restore one cosigner at a
-/// time. This command asks the others whether the backup is obsolete, and says what to do if it is.
+/// A cosigner in a cluster gets an empty signing state and recovers it from its peers when it
+/// starts. Restore one cosigner at a time. This command asks the peers whether the backup is
+/// obsolete, and prints the next steps if it is.
 ///
-/// A standalone signer has nobody to ask. Give each chain a height that it has not reached, or --state-later.
+/// A standalone signer has no peers to recover from. For each chain, set --state-height to a height
+/// that the chain has not reached, or use --state-later.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -44,16 +47,18 @@ Examples:
   cosigner restore --home /var/lib/cosigner signer.backup --state-height 21000010
   cosigner restore --home /var/lib/cosigner signer.backup --state-height cosmoshub-4=21000010 --state-later
 
-Exit codes: 0 restored; 1 the disk failed; 2 the file or the passphrase is wrong, or a height is missing; 3 the home is in use, or you
-said no. With 2 and 3, nothing is written.")]
+Exit codes: 0 restored; 1 disk error; 2 wrong file or passphrase, or a height is missing; 3 the home
+directory is in use, or you did not confirm. With codes 2 and 3, nothing is written.")]
 pub(in crate::cli) struct Args {
-    /// The file that `cosigner backup` has written
+    /// Read this file, written by `cosigner backup`
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// For a standalone signer: sign nothing at or below this height, which the chain has not reached; once for each chain
+    /// Sign nothing at or below this height (standalone signer only). Give one per chain, and use a
+    /// height that the chain has not reached
     #[arg(long = "state-height", value_name = "[CHAIN=]H", value_parser = chain_height)]
     state_heights: Vec<(Option<ChainId>, Height)>,
-    /// For a standalone signer: stage the keys without a height until `cosigner begin`. Use it for a chain that another signer has now
+    /// Stage keys that have no --state-height until `cosigner begin` (standalone signer only). Use
+    /// this if another signer is now signing for the chain
     #[arg(long)]
     state_later: bool,
     #[command(flatten)]
@@ -76,7 +81,8 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         Some(keys) => first_watermarks(keys, args)?,
         None if args.state_later || !args.state_heights.is_empty() => {
             return Err(Failure::usage(
-                "this is the backup of a cluster member, which recovers its state from the others: give no height",
+                "this backup is from a cosigner in a cluster, which recovers its state from its \
+                 peers. Omit --state-height and --state-later",
             ));
         }
         None => Vec::new(),
@@ -84,13 +90,16 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     let question = match manifest.standalone_keys {
         Some(_) => {
-            "The previous machine, and every other signer of a chain that gets a height, must be stopped permanently."
+            "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
+             machine is permanently stopped.\n  - Every other signer of a chain that you gave a \
+             --state-height is permanently stopped."
         }
         None => {
-            "The previous machine must be stopped permanently, and no other cosigner's state may be lost or restored."
+            "This restore can cause a DOUBLE SIGN unless both of these are true:\n  - The previous \
+             machine is permanently stopped.\n  - No other cosigner's state is lost or rolled back."
         }
     };
-    confirm(format_args!("{question}\nType {WORD} to continue: "), WORD)?;
+    confirm(format_args!("{question}\nAre both true? Type {WORD} to confirm: "), WORD)?;
     write_home(home, &manifest.record, &entries, &watermarks)?;
 
     let settings = home.settings(&Overrides::default())?;
@@ -142,7 +151,10 @@ fn first_watermarks(
     for (chain, height) in &args.state_heights {
         let chain = chain.as_ref().or(only).filter(|chain| keys.contains_key(*chain));
         let chain = chain.ok_or_else(|| {
-            Failure::usage(format!("give --state-height CHAIN=H for these chains: {}", names()))
+            Failure::usage(format!(
+                "use --state-height CHAIN=H, where CHAIN is one of the chains in the backup: {}",
+                names()
+            ))
         })?;
         if heights.insert(chain, *height).is_some() {
             return Err(Failure::usage(format!("--state-height is given twice for chain {chain}")));
@@ -155,8 +167,9 @@ fn first_watermarks(
             None if args.state_later => Record::before_begin(now()),
             None => {
                 return Err(Failure::usage(format!(
-                    "a backup has no signing state. Give --state-height {chain}=H with a height that the chain has not reached, or \
-                     --state-later. Nothing was written"
+                    "a backup contains no signing state. Add --state-height {chain}=H with a \
+                     height that the chain has not reached, or add --state-later. Nothing was \
+                     written"
                 )));
             }
         };
@@ -180,7 +193,7 @@ fn write_home(
         let path = unfinished.root().join(name);
         path.parent()
             .map_or(Ok(()), fs::create_dir_all)
-            .map_err(Failure::could_not("make the directory of", &path))?;
+            .map_err(Failure::could_not("create the directory for", &path))?;
         write_file(&path, content)?;
         names.extend(name.iter().next().map(|first| first.to_string_lossy().into_owned()));
     }
@@ -191,7 +204,7 @@ fn write_home(
             let listed =
                 unfinished.cluster()?.members().get(&node.id).map(|member| member.certificate);
             let certificate = listed.ok_or_else(|| {
-                Failure::usage(format!("the backup's cluster.toml has no member {}", node.id))
+                Failure::usage(format!("the backup's cluster.toml has no cosigner {}", node.id))
             })?;
             StoredKeys::restore(&unfinished.keys(), entries).map_err(Failure::failed)?;
             write_empty_state(&unfinished, node.id, certificate, now())?;
@@ -219,22 +232,28 @@ fn next_step_of_standalone(watermarks: &[(ChainId, KeyId, Record)]) -> String {
     };
     let lines: String = watermarks.iter().map(line).collect();
     format!(
-        "{lines}Restored. A backup has no ceiling, and no chain that was added after it. Start the cosigner: systemctl enable --now cosigner\n"
+        "{lines}Restored. The backup does not include ceilings, or chains that were added after it \
+         was made.\n\
+         Start the cosigner: systemctl enable --now cosigner\n"
     )
 }
 
 fn next_step_of_member(home: &Home, node: &NodeSettings, inventory: &Inventory) -> String {
     const START: &str =
-        "Start it, and it recovers its state from the others: systemctl enable --now cosigner";
+        "Start it to recover its state from its peers: systemctl enable --now cosigner";
     let me = node.id;
     match compare_with_peers(home, node, inventory) {
-        Ok(None) => format!("Member {me} is restored, and the backup is current. {START}\n"),
+        Ok(None) => format!("Cosigner {me} is restored, and the backup is current. {START}\n"),
         Ok(Some(changes)) => format!(
-            "WARNING: member {me} is restored, but the backup is OBSOLETE: since it was made, {changes}.\nTo continue, {}.\n",
+            "WARNING: cosigner {me} is restored, but the backup is OBSOLETE. Since it was made, \
+             {changes}.\n\
+             To continue, {}.\n",
             changes.way_forward(me.get())
         ),
         Err(Failure { message, .. }) => format!(
-            "Member {me} is restored. Whether the backup is current is not known: {message}.\n{START}\nThen check `cosigner status`.\n"
+            "Cosigner {me} is restored. Could not check whether the backup is current: {message}.\n\
+             {START}\n\
+             Then check `cosigner status`.\n"
         ),
     }
 }
@@ -245,7 +264,8 @@ fn compare_with_peers(
     node: &NodeSettings,
     inventory: &Inventory,
 ) -> Result<Option<InventoryChanges>, Failure> {
-    let known = known_members(home)?.ok_or_else(|| Failure::failed("it has no member list"))?;
+    let known = known_members(home)?
+        .ok_or_else(|| Failure::failed("the home directory has no member list"))?;
     let identity = match read_certificate_key(&home.certificate_key()).map_err(Failure::failed)? {
         Some(renewed) => renewed,
         None => {
@@ -258,7 +278,8 @@ fn compare_with_peers(
     let mut members = answers.iter().flatten().flat_map(|status| &status.members);
     if members.any(|member| member.id == node.id.get() && member.connected) {
         note(format_args!(
-            "WARNING: member {} is still running elsewhere. Stop it permanently before you start this one",
+            "WARNING: cosigner {} is still running elsewhere. Stop that instance permanently \
+             before you start the restored cosigner.",
             node.id
         ));
     }
@@ -274,9 +295,9 @@ fn compare_with_peers(
         None if is_refused => {
             Ok(Some(InventoryChanges { certificates: true, ..InventoryChanges::default() }))
         }
-        None if peers.is_empty() => {
-            Err(Failure::failed("no other cosigner of this release answers"))
-        }
+        None if peers.is_empty() => Err(Failure::failed(
+            "the other cosigners are unreachable or are running an older release",
+        )),
         None => Ok(None),
     }
 }

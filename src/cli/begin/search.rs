@@ -22,11 +22,11 @@ pub(super) fn check_chain(
 ) -> Result<Option<CutoverRpc>, Failure> {
     let Some(rpc) = rpc else {
         note(format_args!(
-            "not compared with the chain's blocks on this member: no RPC is used here"
+            "the state was not checked against the chain, because this cosigner is not using an RPC"
         ));
         return Ok(None);
     };
-    note(format_args!("comparing with the blocks at {}", rpc.urls));
+    note(format_args!("checking the state against the chain at {}", rpc.urls));
 
     let watched =
         |searched| Some(CutoverRpc { urls: rpc.urls.clone(), is_named: rpc.is_named, searched });
@@ -35,7 +35,7 @@ pub(super) fn check_chain(
             // The node in the settings may be the validator's own, which has stopped with the old signer.
             Err(RpcError::Silent(why)) if !rpc.is_named => {
                 note(format_args!(
-                    "WARNING: not compared with the chain's blocks: {}: {why}",
+                    "WARNING: the state was not checked against the chain: {}: {why}",
                     rpc.urls
                 ));
                 return Ok(watched(0));
@@ -58,7 +58,7 @@ pub(super) fn check_chain(
         check_near(last.height, &status, &otherwise)?;
     }
 
-    note(format_args!("those up to height {} have no later vote of this validator", status.latest));
+    note(format_args!("found no later vote from this validator up to height {}", status.latest));
     // The newest commit is not final, and may still gain a vote.
     Ok(watched(status.latest - 1))
 }
@@ -66,26 +66,29 @@ pub(super) fn check_chain(
 fn refuse_later(found: &LaterVote, last: Hrs) -> Result<(), Failure> {
     let refuse = |found: String| {
         Err(Failure::refused(format!(
-            "{found}, and the state ends at {last}: the state is not the last one, or the old signer is still running. Stop it \
-             permanently, and copy its state again. Nothing was approved"
+            "{found}, but the state ends at {last}. Either the state is outdated or the old signer \
+             is still running. Stop and disable the old signer, then copy its state again. Nothing \
+             was approved"
         )))
     };
     match found {
         LaterVote::InBlock(later) => {
-            return refuse(format!("block {} has a vote of this validator", later.height));
+            return refuse(format!("block {} has a vote from this validator", later.height));
         }
         LaterVote::AtOpenHeight(later) => {
-            return refuse(format!("the open height has a vote of this validator at {later}"));
+            return refuse(format!("the open height has a vote from this validator at {later}"));
         }
         LaterVote::NotSearched(height) => {
             return Err(Failure::refused(format!(
-                "the state ends at {last}, and the blocks from there to {height} are too old to be searched for a later vote: it may not \
-                 be the last state. Stop the old signer permanently, and run `cosigner begin --from-chain`. Nothing was approved"
+                "the state ends at {last} and may be outdated. The blocks from there to height \
+                 {height} are too old to search for a later vote. Stop and disable the old signer, \
+                 then run `cosigner begin --from-chain`. Nothing was approved"
             )));
         }
         LaterVote::NoneInBlocks => {
             note(format_args!(
-                "WARNING: that RPC does not show the open height, so a vote there was not looked for"
+                "WARNING: the RPC does not show the open height, so votes at that height were not \
+                 checked"
             ));
         }
         LaterVote::None => {}
@@ -95,8 +98,9 @@ fn refuse_later(found: &LaterVote, last: Hrs) -> Result<(), Failure> {
 
 fn unusable(rpc: &Chain, why: impl std::fmt::Display) -> Failure {
     Failure::failed(format!(
-        "{}: {why}. Nothing was approved. Try again, or name another node with `cosigner begin --rpc URL`; see also \
-         --skip-chain-check in `cosigner begin --help`",
+        "{}: {why}. Nothing was approved. Try again, or pass another node to `cosigner begin` \
+         with `--rpc URL`. If no RPC is available, see --skip-chain-check in `cosigner begin \
+         --help`",
         rpc.urls
     ))
 }

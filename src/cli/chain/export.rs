@@ -22,28 +22,30 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How often the cosigners are asked after the first of them has carried the export out: 10 seconds.
 const MAX_POLLS_AFTER_APPROVAL: u32 = 100;
 
-/// Stop signing for a chain on all cosigners, and write its final state for the next signer
+/// Stop signing for a chain and export its final state for the next signer
 ///
-/// Waits for the approvals, hands the key over on every cosigner, and writes the highest state of all as CometBFT's
-/// `priv_validator_state.json`. All cosigners must be online. The file is written only when none of them can sign any more, so the next
-/// signer may start as soon as this command succeeds. If it was interrupted, run it again.
+/// Waits for the approvals, hands the key over on every cosigner, and writes their highest state as
+/// a CometBFT `priv_validator_state.json`. All cosigners must be online. The file is written only
+/// when no cosigner can sign any more, so the next signer may start as soon as this command
+/// succeeds. If the command is interrupted, run it again.
 ///
-/// Always write to a new file, never over the state file of a node. To take the chain back, use `cosigner begin`.
+/// Always write to a new file, never over a node's state file. To reactivate the chain on these
+/// cosigners, use `cosigner begin`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner chain export --chain-id cosmoshub-4 --remove > state.json
 
-Exit codes: 0 the next signer may start; 1 a cosigner does not answer, or the approvals did not come; 3 these cosigners do not have the
-last state, the file exists, or you said no.")]
+Exit codes: 0 the next signer may start; 1 a cosigner is not responding, or approvals are missing;
+3 these cosigners do not have the final state, the file already exists, or you answered no.")]
 pub(in crate::cli) struct Args {
-    /// The chain; may be left out if the home has only one
+    /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Write to this new file (mode 0600), not to standard output
+    /// Write to this new file (permissions 0600) instead of standard output
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Then remove the chain from all cosigners, as `cosigner chain remove` does
+    /// Also remove the chain from all cosigners, as `cosigner chain remove` does
     #[arg(long)]
     remove: bool,
 }
@@ -52,7 +54,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let (chain, key) = chosen_key(home, args.chain_id.as_ref())?;
     if let Some(path) = args.out.as_ref().filter(|path| path.symlink_metadata().is_ok()) {
         return Err(Failure::refused(format!(
-            "--out {}: exists already; give another name",
+            "--out {}: the file already exists. Choose another name",
             path.display()
         )));
     }
@@ -84,8 +86,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 
     if !args.remove {
         note(format_args!(
-            "The next signer may start now, with this state file. Run `cosigner chain remove --chain-id {chain}` first if it is a \
-             remote signer: until then these cosigners compete for the node's connection."
+            "The next signer may start now, with this state file. If it is a remote signer, first \
+             run `cosigner chain remove --chain-id {chain}`. Until then, these cosigners compete \
+             with it for the connection to the node."
         ));
         return Ok(());
     }
@@ -106,12 +109,13 @@ fn check_still_last(
 ) -> Result<(), Failure> {
     if let Some(vote) = vote_after(rpc, exported)? {
         return Err(Failure::refused(format!(
-            "chain {chain} is handed over, and no state is exported: another signer has voted since, at {vote}. Use its state"
+            "chain {chain} is handed over, but its state was not exported, because another signer \
+             has since voted at {vote}. Use that signer's state"
         )));
     }
     note(format_args!(
-        "WARNING: the chain was paused or handed over before this command. If another signer has signed since, use its state, not \
-         this file."
+        "WARNING: the chain was already paused or handed over. If another signer has signed since \
+         then, use that signer's state instead of this file."
     ));
     Ok(())
 }
@@ -123,7 +127,7 @@ fn wait_for_handover(
 ) -> Result<(), Failure> {
     let chain = &proposal.chain;
     if !is_applied(proposal, &holders) {
-        note(format_args!("{}. Waiting…", waiting(proposal, &holders)));
+        note(format_args!("{}.\nWaiting for approvals…", waiting(proposal, &holders)));
     }
 
     let mut polls_after_approval = 0;
@@ -164,7 +168,8 @@ fn state_file(
 }
 
 fn failure(chain: &ChainId, error: &ExportError) -> Failure {
-    let message = format!("chain {chain} is not exported, so DO NOT START another signer: {error}");
+    let message =
+        format!("chain {chain} was not exported, so DO NOT START another signer: {error}");
     match error {
         ExportError::Staged(_) | ExportError::Suspended(_) | ExportError::MayBegin(_) => {
             Failure::refused(message)
@@ -180,7 +185,8 @@ fn failure(chain: &ChainId, error: &ExportError) -> Failure {
 pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
     holders.final_state().map_err(|error| failure(chain, &error))?;
     print(&format!(
-        "chain {chain} is handed over on all cosigners. `cosigner chain export` writes its state file\n"
+        "chain {chain} is handed over on all cosigners. `cosigner chain export` writes its state \
+         file\n"
     ))
 }
 

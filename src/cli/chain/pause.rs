@@ -9,23 +9,23 @@ use crate::custody::{ChainAction, HolderReports, HolderState};
 use crate::home::Home;
 use crate::types::{ChainId, Height, name_members};
 
-/// Stop signing for a chain, now or after a height
+/// Pause signing for a chain, now or after a given height
 ///
-/// Sets the same ceiling on all running cosigners. It survives restarts, and `cosigner resume` removes it. Once the ceiling is reached,
-/// /readyz reports `ceiling_reached`.
+/// Sets the same ceiling (max height) on all running cosigners. The ceiling survives restarts until
+/// `cosigner resume` removes it. Once the ceiling is reached, /readyz reports `ceiling_reached`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner chain pause --chain-id cosmoshub-4 --at-height 21000000
   cosigner chain pause --chain-id cosmoshub-4
 
-Exit codes: 0 approved, or paused on all; 1 some cosigners do not have the ceiling; 2 the key is not active; 3 a later height is
-signed already, or you said no.")]
+Exit codes: 0 approved, or paused on all cosigners; 1 some cosigners do not have the ceiling; 2 the
+key is not active; 3 a later height has already been signed, or you answered no.")]
 pub(in crate::cli) struct Args {
-    /// The chain; may be left out if the home has only one
+    /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// The last height to sign [default: the one after the current height]
+    /// The last height to sign [default: the current height plus one]
     #[arg(long, value_name = "H", value_parser = height)]
     at_height: Option<Height>,
 }
@@ -53,12 +53,14 @@ fn check_height(chain: &ChainId, height: i64, holders: &HolderReports) -> Result
     let lowest = holders.reports().filter_map(|report| report.ceiling).min();
     if let Some(ceiling) = lowest.filter(|ceiling| *ceiling < height) {
         return Err(Failure::refused(format!(
-            "chain {chain} has a ceiling of {ceiling}. To pause later, run `cosigner resume --chain-id {chain}` first"
+            "chain {chain} already has a ceiling of {ceiling}. To pause at a later height, first \
+             run `cosigner resume --chain-id {chain}`"
         )));
     }
     match signed_above(height, holders) {
         Some(signed) => Err(Failure::refused(format!(
-            "chain {chain} is already signed up to height {signed}. Nothing was changed"
+            "the cosigners have already signed up to height {signed} on chain {chain}. Nothing was \
+             changed"
         ))),
         None => Ok(()),
     }
@@ -74,8 +76,9 @@ pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), F
     };
     if let Some(signed) = signed_above(ceiling, holders) {
         return Err(Failure::refused(format!(
-            "chain {chain} is paused, but it was signed up to height {signed}, above the ceiling of {ceiling}. Another signer must not \
-             start from the ceiling: use `cosigner chain export`"
+            "chain {chain} is paused, but the cosigners have signed up to height {signed}, above \
+             the ceiling of {ceiling}. Do not start another signer from the ceiling. Get the final \
+             state with `cosigner chain export --chain-id {chain}`"
         )));
     }
 
@@ -83,12 +86,13 @@ pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), F
     missing.extend(holders.unheard());
     if !missing.is_empty() {
         return Err(Failure::failed(format!(
-            "chain {chain} has a ceiling of {ceiling}, but not on {}. Do not start another signer. When all cosigners are online, run \
-             `cosigner chain pause --chain-id {chain} --at-height {ceiling}`",
+            "the ceiling of {ceiling} for chain {chain} is not confirmed on {}. Do not start \
+             another signer. When all cosigners are online, run `cosigner chain pause --chain-id \
+             {chain} --at-height {ceiling}`",
             name_members(&missing)
         )));
     }
     print(&format!(
-        "chain {chain} is paused on all cosigners: nothing above height {ceiling} is signed\n"
+        "chain {chain} is paused on all cosigners. Nothing above height {ceiling} will be signed\n"
     ))
 }

@@ -90,7 +90,8 @@ pub(in crate::cli) fn approve_proposed(
     let Some(proposal) = open.first() else { return Ok(false) };
     if open.iter().any(|other| other.chain == proposal.chain && other.action != proposal.action) {
         return Err(Failure::usage(format!(
-            "different actions are proposed for chain {}; see `cosigner status`. Run the intended command here instead",
+            "conflicting actions have been proposed for chain {}, as `cosigner status` shows. \
+             Instead of `cosigner approve`, run the intended command on this cosigner",
             proposal.chain
         )));
     }
@@ -132,8 +133,9 @@ pub(super) fn ask_operator(question: &str, yes: bool) -> Result<(), Failure> {
     }
 }
 
-pub(super) const OTHER_SIGNERS_STOPPED: &str =
-    "Is every other signer of this key stopped and disabled, even one that has not signed yet?";
+pub(super) const OTHER_SIGNERS_STOPPED: &str = "\
+    The validator can double-sign if another signer uses this key.\n\
+    Is every other signer stopped and disabled, including any that has not signed yet?";
 
 /// What an action does, and the question to its operators.
 fn description(chain: &ChainId, action: ChainAction) -> (String, &'static str) {
@@ -145,17 +147,20 @@ fn description(chain: &ChainId, action: ChainAction) -> (String, &'static str) {
         ChainAction::Pause(None) => (format!("pause chain {chain} now"), MISSES_BLOCKS),
         ChainAction::Resume(Some(height)) => (
             format!("resume chain {chain} above height {height}"),
-            "Is every other signer of this key stopped and disabled, and has none signed above that height?",
+            "The validator can double-sign if another signer uses this key.\n\
+             Is every other signer stopped and disabled, with nothing signed above that height?",
         ),
         ChainAction::Resume(None) => (
             format!("resume chain {chain} from its watermark"),
-            "Are you sure that no other signer has signed since the pause, and that none will start?",
+            "The validator can double-sign if another signer has used this key since the pause, \
+             or starts later.\n\
+             Are you sure that no other signer has signed or will start?",
         ),
         ChainAction::Export => (
             format!(
                 "stop signing for chain {chain} on all cosigners, and export its state for another signer"
             ),
-            "The validator misses blocks until that signer starts. Approve?",
+            "The validator will miss blocks until that signer starts. Approve?",
         ),
         ChainAction::Remove => (
             format!("stop signing for chain {chain}, and remove it from all cosigners"),
@@ -202,8 +207,9 @@ pub(super) fn check_quorum(holders: &HolderReports) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::failed(format!(
-        "{} not answer, and {} cosigners have to approve. Nothing was changed",
-        members_and_verb(&holders.unheard(), "does", "do"),
+        "{} not responding, and this command needs approvals from {} cosigners. Nothing was \
+         changed",
+        members_and_verb(&holders.unheard(), "is", "are"),
         holders.threshold
     )))
 }

@@ -12,18 +12,21 @@ use crate::types::{ChainId, members_and_verb};
 
 /// Remove a chain from all cosigners
 ///
-/// Each cosigner turns the chain's tables in its cosigner.toml into comments, and reloads. They take turns, so other chains keep signing.
-/// The shares and the watermarks stay. A chain that was exported needs no further approval.
+/// Each cosigner comments out the chain's tables in its cosigner.toml and reloads. The cosigners
+/// reload one at a time, so other chains keep signing. Shares and watermarks are kept. Removing an
+/// exported chain needs no further approval.
 ///
-/// This does not say when another signer may start. To move a chain, run `cosigner chain export` first.
+/// Removing a chain does not make it safe to start another signer. To migrate a chain, run
+/// `cosigner chain export` first.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner chain remove --chain-id cosmoshub-4
 
-Exit codes: 0 approved, or removed on all; 1 some cosigners still have the chain; 3 you said no.")]
+Exit codes: 0 approved, or removed from all cosigners; 1 some cosigners still have the chain;
+3 you answered no.")]
 pub(in crate::cli) struct Args {
-    /// The chain; may be left out if the home has only one
+    /// Chain ID; optional if the home directory has only one chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
 }
@@ -38,8 +41,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let unheard = before.unheard();
     if !unheard.is_empty() {
         return Err(Failure::failed(format!(
-            "{} not answer for chain {chain}. All cosigners must be online; otherwise {BY_HAND}. Nothing was changed",
-            members_and_verb(&unheard, "does", "do")
+            "{} not responding for chain {chain}, and all cosigners must be online. Nothing was \
+             changed. To remove the chain manually on each cosigner, {BY_HAND}",
+            members_and_verb(&unheard, "is", "are")
         )));
     }
     confirm_own(&chain, ChainAction::Remove)?;
@@ -48,7 +52,7 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
 }
 
 const BY_HAND: &str =
-    "remove its [[chain]] and [[validator]] tables from cosigner.toml, and run `cosigner reload`";
+    "delete its [[chain]] and [[validator]] tables from cosigner.toml and run `cosigner reload`";
 
 /// Returns the line that reports the success.
 pub(super) fn remove_on_all(home: &Home, chain: &ChainId) -> Result<String, Failure> {
@@ -59,15 +63,17 @@ pub(super) fn remove_on_all(home: &Home, chain: &ChainId) -> Result<String, Fail
 
     let errors = results
         .iter()
-        .filter_map(|(member, error)| Some(format!("\n  member {member}: {}", error.as_ref()?)));
+        .filter_map(|(member, error)| Some(format!("\n  cosigner {member}: {}", error.as_ref()?)));
     let errors: String = errors.collect();
     if !errors.is_empty() {
         return Err(Failure::failed(format!(
-            "chain {chain} may still be served:{errors}\nWhere `cosigner chain list` shows it, run this command again, or {BY_HAND}"
+            "some cosigners may still be serving chain {chain}:{errors}\n\
+             On each cosigner where `cosigner chain list` still shows the chain, run this command \
+             again, or {BY_HAND}"
         )));
     }
 
     // The reload was requested already. This waits for it.
     reload(home, Reload::Asked)?;
-    Ok(format!("chain {chain} is removed from all cosigners. They reload one after the other\n"))
+    Ok(format!("chain {chain} was removed from all cosigners. They reload one at a time\n"))
 }

@@ -16,7 +16,7 @@ pub(super) fn vote_after(rpc: Option<&Chain>, last: Option<Hrs>) -> Result<Optio
         Ok(LaterVote::None | LaterVote::NoneInBlocks | LaterVote::NotSearched(_)) => Ok(None),
         Err(why) => {
             note(format_args!(
-                "WARNING: the chain was not searched for another signer's votes: {}: {why}",
+                "WARNING: could not check the chain for votes from another signer: {}: {why}",
                 rpc.urls
             ));
             Ok(None)

@@ -66,8 +66,9 @@ pub(in crate::cli) fn run(
         (SignedSince::Unknown, None, Some(rpc)) => Some(wait_until_unused(chain, rpc, ceiling)?),
         (SignedSince::Unknown, None, None) => {
             return Err(Failure::usage(format!(
-                "chain {chain} has a ceiling of {ceiling}, and another signer may have signed above it. Give --rpc URL to check the \
-                 chain, --height with a height that has no block yet, or --no-other-signer"
+                "chain {chain} has a ceiling of {ceiling}, and another signer may have signed \
+                 above it. Use `--rpc URL` to check the chain, or `--height H` with a height that \
+                 has no block yet. If no other signer has used the key, use --no-other-signer"
             )));
         }
     };
@@ -87,14 +88,15 @@ fn wait_until_unused(chain: &ChainId, rpc: &Chain, ceiling: i64) -> Result<i64, 
     // The blocks still have the cosigners' own votes. A node that lags looks the same, so the operator has to say.
     if latest.saturating_add(1) < ceiling {
         return Err(Failure::usage(format!(
-            "the node is at height {latest}, below the ceiling of {ceiling}. If it is not lagging, cancel the pause with `cosigner \
-             resume --chain-id {chain} --no-other-signer`"
+            "the node is at height {latest}, below the ceiling of {ceiling}. If the node is not \
+             lagging, cancel the pause with `cosigner resume --chain-id {chain} --no-other-signer`"
         )));
     }
 
     ask_operator(OTHER_SIGNERS_STOPPED, !io::stdin().is_terminal())?;
     note(format_args!(
-        "if the chain has halted and no other signer has had the key, use --no-other-signer instead"
+        "if the chain has halted and no other signer has used the key, use --no-other-signer \
+         instead"
     ));
     Ok(run_requests(rpc.wait_until_unused())?.get())
 }
@@ -118,8 +120,9 @@ pub(super) fn check_unused(
     match vote_after(rpc, Record::floor(floor, now()).hrs().max(holders.highest()))? {
         None => Ok(()),
         Some(vote) => Err(Failure::refused(format!(
-            "chain {chain} has a vote of this validator at {vote}, from another signer. Nothing was approved. Stop that signer \
-             permanently, run `cosigner approve --withdraw` where the resume is approved, and run `cosigner resume --chain-id {chain}`"
+            "another signer has voted for this validator on chain {chain} at {vote}. Nothing was \
+             approved. Stop and disable that signer. Run `cosigner approve --withdraw` on each \
+             cosigner that has approved the resume, then run `cosigner resume --chain-id {chain}`"
         ))),
     }
 }
@@ -132,8 +135,9 @@ pub(super) fn conclude(
     let paused = holders.members(is_paused);
     if !paused.is_empty() {
         return Err(Failure::failed(format!(
-            "chain {chain} still has a ceiling on {}. Run the command again. If the height is further ahead than `height_jump` allows, \
-             stop the cosigners and use `cosigner state raise` and `cosigner state ceiling --clear`",
+            "chain {chain} still has a ceiling on {}. Run this command again. If the height is \
+             further ahead than `height_jump` allows, stop the cosigners and use `cosigner state \
+             raise` and `cosigner state ceiling --clear`",
             name_members(&paused)
         )));
     }
@@ -141,14 +145,13 @@ pub(super) fn conclude(
     let unheard = holders.unheard();
     if !unheard.is_empty() {
         note(format_args!(
-            "WARNING: no answer from {}. Run this again when all cosigners are online: a leftover ceiling can stop the chain",
+            "WARNING: no response from {}. A leftover ceiling can stop signing for this chain, so \
+             run this command again when all cosigners are online",
             name_members(&unheard)
         ));
     }
     match above {
-        Some(above) => {
-            print(&format!("chain {chain} is resumed: heights above {above} are signed\n"))
-        }
+        Some(above) => print(&format!("chain {chain} is resumed above height {above}\n")),
         None => print(&format!("chain {chain} is resumed\n")),
     }
 }

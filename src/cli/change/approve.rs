@@ -16,38 +16,50 @@ use crate::types::{ChainId, Cluster, MemberId, members_and_verb, name_members};
 /// What is read of an answer, in bytes.
 const LONGEST_ANSWER: u64 = 256;
 
-/// Approve what another cosigner has proposed: a change of members, that a key begins to sign, or a `chain` command
+/// Approve a pending membership change, key activation or `chain` command
 ///
-/// No cosigner changes who holds the key because another one says so. This shows what would change, and asks for the number that each new
-/// machine shows **on its own screen**, or else for `y`. The change is carried out when all have approved and run; `cosigner status`
-/// says who is missing. The approval of a change outlives a restart, but not a reboot.
+/// Shows what another cosigner has proposed and asks you to confirm it. A cosigner never accepts a
+/// membership change without its own operator's approval. For each new machine, type the
+/// verification code shown **on that machine's own screen** (`number` in the output of `cosigner
+/// join`). For a certificate rotation, type the code shown by the cosigner that proposed it.
+/// Otherwise, answer `y`.
 ///
-/// A script cannot read what it approves: let it run the same `cosigner propose` or `cosigner begin` on each member instead.
+/// A membership change is applied once all cosigners have approved it and are online. `cosigner
+/// status` shows which cosigners are missing. Its approval survives a restart of the cosigner, but
+/// not a reboot.
+///
+/// A script cannot review a proposal. In a script, run the same `cosigner propose` or `cosigner
+/// begin` command on each cosigner instead.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner approve --home /var/lib/cosigner
   cosigner approve --withdraw
 
-Exit codes: 0 approved; 1 no node runs; 2 there is nothing to approve, or it does not fit; 3 a number is wrong, or you said no.
-With --withdraw: 3 if a move cannot be broken off. 0 is no permission to start an old signer: only the line of its chain is.")]
+Exit codes: 0 approved; 1 the cosigner is not running; 2 there is nothing to approve, or the
+proposal is invalid; 3 a verification code is wrong, or you answered no.
+
+With --withdraw, exit code 3 means that a cutover cannot be aborted. Exit code 0 does not mean that
+it is safe to restart the old signer. Check the message for that chain.")]
 pub(in crate::cli) struct Args {
     #[command(flatten)]
     answers: Answers,
     /// Approve only what was proposed for this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id, conflicts_with_all = ["number", "withdraw"])]
     chain_id: Option<ChainId>,
-    /// Take the approval of this member back. Says for each chain whether its old signer may be started again
+    /// Withdraw this cosigner's approval, and report for each chain whether its old signer may be
+    /// started again
     #[arg(long, conflicts_with_all = ["number", "yes"])]
     withdraw: bool,
 }
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Answers {
-    /// The number that a new machine shows, instead of typing it; may be repeated
+    /// Pass a new machine's verification code instead of typing it; may be repeated
     #[arg(long, value_name = "DIGITS")]
     number: Vec<String>,
-    /// Do not ask for `y`. Numbers are needed all the same, and a `chain` command needs --chain-id
+    /// Do not ask for confirmation. Verification codes are still required, and approving a `chain`
+    /// command requires --chain-id
     #[arg(long)]
     yes: bool,
 }
@@ -78,7 +90,7 @@ pub(in crate::cli) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         return Ok(());
     }
     let ControlReply::Proposed { change, by } = shown? else {
-        return Err(Failure::failed("the node names no change"));
+        return Err(Failure::failed("the running cosigner did not report a pending change"));
     };
     note(format_args!("{} approved this change:", members_and_verb(&by, "has", "have")));
     approve(home, &known, change, &args.answers)
@@ -92,18 +104,20 @@ fn withdraw(home: &Home) -> Result<(), Failure> {
     let was_change = may_be_change
         && ask(home, ChangeRequest::Withdraw)? == ControlReply::Changed { changed: true };
     let done = match (changed, was_change) {
-        (true, _) => "withdrawn on this member",
+        (true, _) => "approval withdrawn on this cosigner",
         (_, true) => {
-            "withdrawn. What was carried out already stays: `cosigner member list` and `cosigner certificate show` show it"
+            "approval withdrawn. Steps that were already applied are not undone. Check them with \
+             `cosigner member list` and `cosigner certificate show`"
         }
         _ if !actions.is_empty() => {
-            "withdrawn on this member. `cosigner chain list` shows whether it was carried out already"
+            "approval withdrawn on this cosigner. Run `cosigner chain list` to see whether the \
+             action was already applied"
         }
-        _ => "no approval waits on this member",
+        _ => "this cosigner has no pending approval",
     };
     let line = |(chain, way)| match concerned.contains(chain) {
         true => begin::way_back(chain, way),
-        false => format!("chain {chain} is signed for here: no other signer may use its key\n"),
+        false => format!("chain {chain} is active here: no other signer may use its key\n"),
     };
     let lines: String = [actions].into_iter().chain(ways_back.iter().map(line)).collect();
     let is_closed =
@@ -127,7 +141,7 @@ pub(super) fn approve(
     };
     let strange: Vec<&Machine> = change.machines.iter().filter(is_strange).collect();
     strange.iter().try_for_each(|machine| check_number(&change, machine, &answers.number))?;
-    if strange.is_empty() && !answers.yes && !is_confirmed("Approve it?")? {
+    if strange.is_empty() && !answers.yes && !is_confirmed("Approve this change?")? {
         return Err(Failure::refused("nothing was approved"));
     }
     let mut missing = change.approvers(&known.cluster, &BTreeSet::new());
@@ -145,10 +159,11 @@ pub(super) fn approve(
 
 fn approved(missing: &BTreeSet<MemberId>) -> String {
     if missing.is_empty() {
-        return "approved by all. The change is starting; `cosigner status` shows its progress\n"
+        return "approved by all cosigners. The change is starting. Run `cosigner status` to see \
+            its progress\n"
             .to_owned();
     }
-    format!("approved. Waiting for {}: run `cosigner approve` there\n", name_members(missing))
+    format!("approved. Waiting for {}. Run `cosigner approve` there\n", name_members(missing))
 }
 
 /// The program compares, not the eye. Whoever proposes a machine of his own cannot make it have the number of the true one.
@@ -159,15 +174,18 @@ fn check_number(change: &Change, machine: &Machine, given: &[String]) -> Result<
         &change.before.number_of(address, *certificate).map_err(Failure::failed)?.to_string(),
     );
     let given = match given.is_empty() {
-        true => &[typed(&format!("Type the number that {address} shows on its own screen: "))?][..],
+        true => &[typed(&format!(
+            "Type the verification code (`number`) that {address} shows on its own screen: "
+        ))?][..],
         false => given,
     };
     if given.iter().any(|number| digits(number) == expected) {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "that is not the number of the machine that is proposed for {address}, so nothing was approved. If you have typed it right, its \
-         line or its invitation was changed on the way, or the invitation is from before other members came or went"
+        "the verification code does not match the machine proposed for {address}. Nothing was \
+         approved. If you typed the code correctly, either the join request or the invitation was \
+         altered in transit, or the invitation predates a membership change"
     )))
 }
 
@@ -176,7 +194,7 @@ pub(in crate::cli) fn is_confirmed(question: &str) -> Result<bool, Failure> {
 }
 
 fn typed(question: &str) -> Result<String, Failure> {
-    let failed = |why| Failure::failed(format!("cannot ask: {why}; nothing was approved"));
+    let failed = |why| Failure::failed(format!("the prompt failed: {why}. Nothing was approved"));
     io::stderr().write_all(question.as_bytes()).map_err(failed)?;
     let mut answer = String::new();
     if io::stdin().lock().take(LONGEST_ANSWER).read_line(&mut answer).map_err(failed)? == 0 {
@@ -194,15 +212,17 @@ fn described(change: &Change, list: &Cluster) -> String {
         let present = list.members().get(member).map_or("", |it| &it.address);
         let _ = match role {
             Role::Joins => {
-                writeln!(text, "  {address} joins as member {member}, and gets a share of each key")
+                writeln!(text, "  add {address} as cosigner {member}, with a share of each key")
             }
             Role::Replaces => writeln!(
                 text,
-                "  {address} takes the place of member {member} ({present}), and gets its shares. The former machine must never run again"
+                "  replace cosigner {member} ({present}) with {address}, which receives its \
+                 shares. The old machine must never run again"
             ),
             Role::Renews => writeln!(
                 text,
-                "  member {member} gets a new certificate, and its present one is refused from then on"
+                "  rotate the certificate of cosigner {member}. Its current certificate will be \
+                 rejected"
             ),
         };
     }
@@ -210,7 +230,8 @@ fn described(change: &Change, list: &Cluster) -> String {
         let address = list.members().get(member).map_or("", |it| &it.address);
         let _ = writeln!(
             text,
-            "  member {member} ({address}) leaves, and has no share any more. Stop it for good afterwards"
+            "  remove cosigner {member} ({address}) and revoke its shares. Stop and disable it \
+             afterwards"
         );
     }
     for (chain, t) in change.thresholds.iter().filter(|_| !change.is_renewal()) {
@@ -223,11 +244,11 @@ fn described(change: &Change, list: &Cluster) -> String {
             .filter(|it| !wish.with.contains(it) && !wish.without.contains(it));
         let n = holders.count().saturating_add(wish.with.len());
         let _ =
-            writeln!(text, "  chain {chain}: {t} of {n} sign then, now {} of {}", now.t(), now.n());
+            writeln!(text, "  chain {chain}: threshold {}-of-{} → {t}-of-{n}", now.t(), now.n());
         if usize::from(*t) == n {
             let _ = writeln!(
                 text,
-                "  WARNING: chain {chain} then stops signing whenever any cosigner is offline"
+                "  WARNING: signing for chain {chain} will stop whenever any cosigner is offline"
             );
         }
     }

@@ -25,9 +25,10 @@ const CHECK_BYTES: usize = 4;
 /// More than the longest invitation has, even if it is wrapped and quoted.
 const MAX_WORDS: usize = 500;
 
-/// Print the invitation with which a new machine joins this cluster
+/// Print an invitation for a new cosigner to join this cluster
 ///
-/// It names the members, has no secret in it, and changes nothing. Give it to `cosigner join` on each new machine.
+/// Pass the invitation to `cosigner join` on each new machine. It lists the current cosigners and
+/// contains no secrets. This command changes nothing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Example:\n  cosigner invite --home /var/lib/cosigner")]
 pub(in crate::cli) struct Args {}
@@ -47,7 +48,8 @@ pub(in crate::cli) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
         Invitation { roster: roster_of(&known.cluster, &known.certificates), addresses }
     ))?;
     note(format_args!(
-        "On each new machine, run `cosigner join --address HOST:PORT` with this line."
+        "On each new machine, run `cosigner join --address HOST:PORT INVITATION` with the \
+         invitation above."
     ));
     Ok(())
 }
@@ -76,7 +78,7 @@ impl FromStr for Invitation {
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         let (_, rest) = text
             .split_once(PREFIX)
-            .ok_or("this is no invitation: `cosigner invite` on a member prints one")?;
+            .ok_or("not an invitation. Run `cosigner invite` on an existing cosigner")?;
 
         // The checksum shows after which word the invitation ends.
         let mut encoded = String::new();
@@ -87,7 +89,7 @@ impl FromStr for Invitation {
                 return Ok(invitation);
             }
         }
-        Err("the invitation is not whole: copy all of the line that `cosigner invite` has printed")
+        Err("the invitation is incomplete or damaged. Copy the whole line from `cosigner invite`")
     }
 }
 

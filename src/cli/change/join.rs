@@ -27,25 +27,31 @@ const EXPLAIN_AGAIN: Duration = Duration::from_secs(60);
 /// How often they are asked again for those that are missing, once more than half have answered.
 const LAST_CALLS: u32 = 3;
 
-/// Make this machine a member of the cluster that has invited it
+/// Join this machine to a cluster using an invitation
 ///
-/// Prints the line of this machine and its number, and waits. Give the line to `cosigner propose --add` or `--replace` on one member. Each
-/// operator has to type the number: let him read it **from this screen**. When all have approved, this makes the home: member list,
-/// certificates, and what all members have alike of `identity.json` and of their validators. Start the node then. It gets its shares
-/// and the settings of the chains, and signs.
+/// Prints a join request (`line`) and a verification code (`number`), then waits for approval. Pass
+/// the join request to `cosigner propose --add` or `--replace` on one existing cosigner. Every
+/// operator who approves must type the verification code, and must read it **from this machine's
+/// screen**.
 ///
-/// If it is interrupted, run it again: line and number stay the same. Run as root, it gives /var/lib/cosigner to the user `cosigner`.
+/// Once all cosigners have approved, this command creates the home directory with the member list
+/// and the certificates. It also copies `identity.json` and the `[[validator]]` addresses, where
+/// they are the same on all cosigners. Then start the cosigner. It receives its shares and the
+/// chain settings, and starts signing.
+///
+/// If this command is interrupted, run it again. The join request and the verification code stay
+/// the same. When run as root, it makes the user `cosigner` the owner of /var/lib/cosigner.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner join --home /var/lib/cosigner --address 10.0.0.14:2222 cosigner-1-Qm9…
 
-Exit codes: 0 done; 1 the disk failed; 2 bad usage; 3 the home belongs to a node already.")]
+Exit codes: 0 done; 1 disk error; 2 bad usage; 3 the home directory is already set up.")]
 pub(in crate::cli) struct Args {
-    /// Where the other members reach this machine
+    /// The address at which the other cosigners can reach this machine
     #[arg(long, value_name = "HOST:PORT", value_parser = host_port)]
     address: HostPort,
-    /// What `cosigner invite` has printed on a member, or a file with it
+    /// The output of `cosigner invite`, or a file that contains it
     #[arg(value_name = "INVITATION", value_parser = text_or_file)]
     invitation: Invitation,
 }
@@ -69,8 +75,11 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
         .map_err(Failure::failed)?;
     print(&format!("line    {line}\nnumber  {number}\n"))?;
     note(format_args!(
-        "On one member, run `cosigner propose --add` with this line, or `--replace` if this machine takes the place of a lost one. On the \
-         others, run `cosigner approve`. Each asks for the number. Waiting for them…"
+        "`line` is the join request, and `number` is the verification code.\n\
+         On one existing cosigner, pass the join request to `cosigner propose --add`, or to \
+         `--replace` if this machine replaces a lost cosigner.\n\
+         Then run `cosigner approve` on the others. Both commands ask for the verification code.\n\
+         Waiting for all cosigners to approve…"
     ));
     let (told, welcomes) = wait_for_members(invitation, &line, &identity)?;
 
@@ -82,7 +91,8 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
     match alike(welcomes.values().map(|it| &it.identity)).and_then(Option::as_ref) {
         Some(identity) => write(&home.identity_json(), &identity.0)?,
         None => note(format_args!(
-            "The members have no identity.json in common: copy one here if a validator uses noise://."
+            "The cosigners do not share an identity.json. If a [[validator]] uses noise://, copy \
+             an identity.json into this home directory."
         )),
     }
     let validators = common_validators(&welcomes, address);
@@ -92,9 +102,11 @@ pub(in crate::cli) fn run(home: &Home, Args { address, invitation }: &Args) -> R
     forget_new_identity(home)?;
     give_to_service(home.root()).map_err(Failure::could_not("change the owner of", home.root()))?;
     print(&format!(
-        "This is member {} now. Start it, and it gets its shares: systemctl enable --now cosigner\n\
+        "This machine is now cosigner {}. Start it to receive its shares: systemctl enable --now \
+         cosigner\n\
          Once `cosigner status` shows no pending change, run `cosigner backup` on each cosigner.\n\
-         keys/ is in clear here, whatever the others have: `cosigner keys encrypt --help` says how to change that.\n",
+         keys/ is not encrypted on this machine, even if it is on the others. To encrypt it, see \
+         `cosigner keys encrypt --help`.\n",
         told.me
     ))
 }
@@ -116,7 +128,8 @@ fn wait_for_members(
                 .filter_map(|(member, reply)| Some(why_waiting(*member, reply.as_ref().err()?)))
                 .collect();
             note(format_args!(
-                "Still waiting. Members refuse this machine until all have approved it.{whys}"
+                "Waiting for approvals. The cosigners reject connections from this machine until \
+                 all of them have approved it.{whys}"
             ));
             explained = Instant::now();
         }
@@ -144,7 +157,7 @@ fn wait_for_members(
 /// A member that has not approved this machine rejects its certificate with a TLS alert.
 fn why_waiting(member: MemberId, error: &str) -> String {
     if error.contains("fatal alert") {
-        return format!("\n  member {member} is running, and has not accepted this machine yet");
+        return format!("\n  cosigner {member} is running, but has not accepted this machine yet");
     }
     format!("\n  {}", shown(error))
 }
@@ -165,7 +178,7 @@ fn list_to_dial(
     let mut members: Vec<Member> = all.map(member).filter(|it| it.address != address).collect();
     let mut ids = (1..).map_while(|id| MemberId::new(id).ok());
     let me = ids.find(|id| members.iter().all(|it| it.id != *id));
-    let me = me.ok_or_else(|| Failure::usage("a cluster has at most 15 members"))?;
+    let me = me.ok_or_else(|| Failure::usage("a cluster can have at most 15 cosigners"))?;
     members.push(Member { id: me, address, certificate: line.certificate });
     Ok((Cluster::changed(roster.name, 1, members, Vec::new()).map_err(Failure::usage)?, me))
 }
@@ -218,7 +231,8 @@ fn common_validators(welcomes: &BTreeMap<MemberId, Welcome>, own: &HostPort) -> 
     for (chain, address) in others {
         let address = shown(&address);
         note(format_args!(
-            "Not taken over, because it is on a member's own machine, or not the same for all members: the validator {address} of chain {chain}."
+            "The [[validator]] {address} of chain {chain} was not copied, because it is local to \
+             another cosigner or not configured on all cosigners."
         ));
     }
     common

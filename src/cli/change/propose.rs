@@ -13,37 +13,45 @@ use crate::home::{Home, KnownMembers, MemberChange, NewMember};
 use crate::node::{check_change, list_for, roster_of};
 use crate::types::{Cluster, MemberId};
 
-/// Propose other members, another threshold, or a new certificate for this member
+/// Propose a membership change, a new threshold or a certificate rotation
 ///
-/// Run it on one cosigner, and `cosigner approve` on the others. It asks what `approve` asks. The validator's votes are signed all the
-/// while, and nothing is restarted by hand. A new machine gets its line from `cosigner join`.
+/// Run this on one cosigner, then run `cosigner approve` on the others. Both commands ask for the
+/// same confirmation. Signing continues throughout, and no manual restart is needed. All remaining
+/// cosigners must be online and on a current release.
+///
+/// To add or replace a cosigner, first run `cosigner invite` here and `cosigner join` on the new
+/// machine. `cosigner join` prints the join request (`line`) to pass to --add or --replace.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
 Examples:
   cosigner propose --home /var/lib/cosigner --add '10.0.0.14:2222 sha256:7d2c…' --add '10.0.0.15:2222 sha256:91ab…'
   cosigner propose --remove 4 --remove 5
-  cosigner propose --replace '3=10.0.0.13:2222 sha256:03fe…'     member 3 is lost; this machine takes its place
+  cosigner propose --replace '3=10.0.0.13:2222 sha256:03fe…'     replace the lost cosigner 3
   cosigner propose --threshold 4
   cosigner propose --certificate
 
-Exit codes: 0 proposed; 1 no node runs; 2 it cannot be carried out; 3 a number is wrong, or you said no.",
+Exit codes: 0 proposed; 1 the cosigner is not running; 2 the change is not possible;
+3 a verification code is wrong, or you answered no.",
     group = clap::ArgGroup::new("what").required(true).multiple(true)
 )]
 pub(in crate::cli) struct Args {
-    /// A machine that joins: what `cosigner join` has printed, or a file with it; may be repeated. New member IDs follow the order of the addresses
+    /// Add a cosigner, given its join request or a file that contains it; may be repeated. New
+    /// member IDs are assigned in address order
     #[arg(long, value_name = "LINE|FILE", num_args = 1.., group = "what")]
     add: Vec<String>,
-    /// A member that leaves; may be repeated
+    /// Remove the cosigner with this member ID; may be repeated
     #[arg(long, value_name = "ID", value_parser = member, group = "what")]
     remove: Vec<MemberId>,
-    /// A machine that takes the place of a lost one; may be repeated
+    /// Replace a lost cosigner, given its member ID and the new machine's join request; may be
+    /// repeated
     #[arg(long, value_name = "ID=LINE", value_parser = replacement, group = "what")]
     replace: Vec<(MemberId, String)>,
-    /// How many sign together afterwards: more than half [default: as many as now; with other members a bare majority]
+    /// Set the threshold, which must be more than half of the cosigners [default: unchanged, or the
+    /// smallest majority after adding or removing cosigners]
     #[arg(long, value_name = "T", group = "what")]
     threshold: Option<u16>,
-    /// A new certificate for this member
+    /// Rotate this cosigner's certificate
     #[arg(long, group = "what", conflicts_with_all = ["add", "remove", "replace", "threshold"])]
     certificate: bool,
     #[command(flatten)]
@@ -89,11 +97,11 @@ fn propose(home: &Home, args: &Args) -> Result<(), Failure> {
         Change::new(&list, roster, machines, leaving, args.threshold).map_err(Failure::usage)?;
     check_change(home, known.me, &known.certificates, &change).map_err(Failure::usage)?;
     if change.machines.is_empty() && change.leaving.is_empty() && change.has_its_holders(&list) {
-        return Err(Failure::usage("that is as it is now: there is nothing to change"));
+        return Err(Failure::usage("nothing to change: the cluster already matches this proposal"));
     }
     let own =
         change.machine(known.me).map(|it| change.before.number_of(&it.address, it.certificate));
-    note(format_args!("You propose this change:"));
+    note(format_args!("You are proposing this change:"));
     approve(home, &known, change, &args.answers)?;
     match own {
         Some(number) => print(&format!("number  {}\n", number.map_err(Failure::failed)?)),
@@ -116,8 +124,8 @@ fn joining(
         lines.iter().find_map(|it| Some((it, list.member_by_pin(it.certificate)?)))
     {
         return Err(Failure::usage(format!(
-            "{} is member {member} already. If that was proposed, run `cosigner approve`; if it has no share, `cosigner reshare --add \
-             {member}` on every cosigner",
+            "{} is already cosigner {member}. If its addition is still pending, run `cosigner \
+             approve`. If it has no share, run `cosigner reshare --add {member}` on every cosigner",
             line.address
         )));
     }

@@ -12,49 +12,51 @@ use crate::config::{KeyFields, KeySource, Spelling};
 
 /// Flags of the same names as the keys in `cosigner.toml`.
 #[derive(Debug, Serialize, clap::Args)]
-#[command(next_help_heading = "Where the key is")]
+#[command(next_help_heading = "Key location")]
 pub(super) struct KeyArgs {
-    /// What holds the key
+    /// Select the backend that holds the key
     #[arg(long, value_name = "file|pkcs11|awskms")]
     #[serde(skip)]
     backend: String,
-    /// What the key signs with: ed25519, secp256k1, secp256k1eth; from a file also ml_dsa_65, bls12_381
-    /// [default: ed25519]
+    /// Set the key's algorithm: ed25519, secp256k1 or secp256k1eth. Key files also support
+    /// ml_dsa_65 and bls12_381 [default: ed25519]
     #[arg(long, value_name = "NAME")]
     algorithm: Option<String>,
-    /// file: the key file, a priv_validator_key.json or the bare key as text; mode 0600. In a
-    /// cluster a relative path is a file in each node's own home
+    /// file: read the key from this priv_validator_key.json or bare key in text form, with
+    /// permissions 0600. In a cluster, a relative path is resolved in each cosigner's home
+    /// directory
     #[arg(long, value_name = "FILE")]
     path: Option<String>,
-    /// pkcs11: the token's module, a shared library
+    /// pkcs11: load this module (the token's shared library)
     #[arg(long, value_name = "FILE")]
     module: Option<String>,
-    /// pkcs11: the label of the token
+    /// pkcs11: select the token by label
     #[arg(long, value_name = "LABEL")]
     token_label: Option<String>,
-    /// pkcs11: the slot of the token
+    /// pkcs11: select the token by slot
     #[arg(long, value_name = "N")]
     slot: Option<u32>,
-    /// pkcs11: the key's CKA_LABEL
+    /// pkcs11: select the key by CKA_LABEL
     #[arg(long, value_name = "LABEL")]
     key_label: Option<String>,
-    /// pkcs11: the key's CKA_ID in hexadecimal. awskms: key id, ARN, or alias/NAME
+    /// pkcs11: select the key by CKA_ID, in hexadecimal. awskms: select the key by ID, ARN or
+    /// alias/NAME
     #[arg(long, value_name = "HEX|ID")]
     key_id: Option<String>,
-    /// pkcs11: the environment variable that holds the user PIN, at every start. There is no
-    /// flag for the PIN itself
+    /// pkcs11: read the user PIN from this environment variable at every start. There is no flag
+    /// for the PIN itself
     #[arg(long, value_name = "NAME")]
     pin_env: Option<String>,
-    /// pkcs11: the file that holds the user PIN
+    /// pkcs11: read the user PIN from this file
     #[arg(long, value_name = "FILE")]
     pin_file: Option<String>,
-    /// awskms: the region; by default that of the AWS command line
+    /// awskms: use this region instead of the AWS CLI's default
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// awskms: the profile; by default that of the AWS command line
+    /// awskms: use this profile instead of the AWS CLI's default
     #[arg(long, value_name = "PROFILE")]
     profile: Option<String>,
-    /// awskms: an endpoint in place of the region's own, https://host:port
+    /// awskms: use this endpoint (https://host:port) instead of the region's default
     #[arg(long, value_name = "URL")]
     endpoint: Option<String>,
 }
@@ -85,8 +87,8 @@ impl KeyArgs {
         match source.map_err(|bad| Failure::usage(format!("--backend: {}", bad.error)))? {
             KeySource::Whole(source) => Ok(source),
             KeySource::Threshold => Err(Failure::usage(
-                "--backend threshold: the homes of a key that is split are made by `cosigner split-key`, \
-                 from a key file; `init` is for whole keys: file, pkcs11 or awskms",
+                "--backend threshold: `cosigner init` supports only whole keys (file, pkcs11 or \
+                 awskms). To split a key file, use `cosigner split-key`",
             )),
         }
     }
@@ -101,7 +103,7 @@ fn absolute(name: &str, path: &str) -> Result<String, Failure> {
     match absolute {
         Ok(Ok(absolute)) => Ok(absolute),
         _ => Err(Failure::usage(format!(
-            "--{} {path}: this path is not UTF-8 and cannot be written into cosigner.toml",
+            "--{} {path}: the path is not valid UTF-8, so it cannot be written to cosigner.toml",
             name.replace('_', "-")
         ))),
     }

@@ -26,7 +26,7 @@ impl<'a> KeyRequest<'a> {
         let pinned = self.public_key.map(|key| key.of(algorithm)).transpose();
         let pinned = pinned.map_err(|why| {
             Failure::usage(format!(
-                "--public-key: {why}; if the key is not {algorithm}, give its --algorithm"
+                "--public-key: {why}. If the key is not {algorithm}, set --algorithm"
             ))
         })?;
         let mut backends = Backends::default();
@@ -56,15 +56,16 @@ fn learn(
     let refused = |why: OpenError| match &why {
         OpenError::File(FileKeyError::File(SecretFileError::Missing { path, .. })) => {
             Failure::usage(format!(
-                "{}: not found; put the validator's key file there, or correct --path. With --public-key BASE64 the home \
-                 is made without it",
+                "{}: not found. Put the validator's key file there, or correct --path. To create \
+                 the home directory without the file, pass --public-key BASE64",
                 path.display()
             ))
         }
         _ if why.may_pass() && pinned.is_none() => Failure::new(
             Exit::of_key(&why),
             format!(
-                "{why}; give --public-key BASE64 to make the home without reaching the key now"
+                "{why}. To create the home directory while the key is unreachable, pass \
+                 --public-key BASE64"
             ),
         ),
         _ => Failure::new(Exit::of_key(&why), why),
@@ -73,7 +74,8 @@ fn learn(
     let found = key.public_key().clone();
     if let Some(given) = pinned.filter(|given| **given != found) {
         return Err(Failure::refused(format!(
-            "--public-key {}: the key that was found has {}: it is another validator's, or the flag is wrong",
+            "--public-key {} does not match the backend's key, {}. Either the backend holds \
+             another validator's key, or the flag is wrong",
             BASE64.encode(given.as_bytes()),
             BASE64.encode(found.as_bytes())
         )));
@@ -82,8 +84,8 @@ fn learn(
         Ok(()) => {}
         Err(fault) if pinned.is_some() && fault.may_pass() => {
             warnings.push(format!(
-                "the key's backend {} {fault}. The public key is the one that you gave; \
-                 look with `cosigner config check` before you start",
+                "the key's backend {} {fault}. Using --public-key without verifying it. Run \
+                 `cosigner config check` before you start the cosigner",
                 source.name()
             ));
         }

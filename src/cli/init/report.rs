@@ -18,16 +18,20 @@ pub(super) fn alone(key: &NewKey<'_>, source: &Source, home: &Home, signer: &Pee
         stop(key, source, &format!("cosigner.toml and state/ in {home}")),
         validators(key, &format!("{home}/cosigner.toml")),
         format!(
-            "Start it, as the user that owns {home}:\n  cosigner config check --home {home}\n  cosigner start --home {home}"
+            "Start the signer as the user that owns {home}:\n  \
+             cosigner config check --home {home}\n  \
+             cosigner start --home {home}"
         ),
-        listen_step(key, signer, "this node only"),
+        listen_step(key, signer, "this signer"),
     ]);
     format!(
-        "{}backend     {}\n{}home        {home}: signs alone\n{steps}\
-         Never run this home twice, nor a copy of it, and never bring state/ back from a backup: what has\n\
-         been signed since would be forgotten.\n\
-         Who takes over this machine has the key, or the use of it. With shares (cosigner split-key) it\n\
-         takes several machines.\n",
+        "{}backend     {}\n\
+         {}home        {home}: standalone signer\n\
+         {steps}Never run this home directory twice, never run a copy of it, and never copy state/ \
+         back from a\n\
+         backup. The signer would forget what it has signed since, and could double-sign.\n\
+         An attacker who compromises this machine can use the key. With a split key\n\
+         (`cosigner split-key`), an attacker needs several machines.\n",
         key_heading(key, false),
         describe(source),
         peer_line(key, signer)
@@ -50,40 +54,42 @@ pub(super) fn cluster(
             }
             _ => String::new(),
         };
-        let warning = "Nothing else may ever sign with this key.";
-        reach + &trial_steps(new, signer, "the key, or the use of it", warning)
+        let warning = "Never let any other signer use this key.";
+        reach + &trial_steps(new, signer, "access to the key", warning)
     } else {
         let (first, out) = (new.out.join("cosigner-1"), new.out.display());
         next_steps(&[
             COMPARE.to_owned(),
             stop(key, source, &format!("{out}/cosigner-*")),
-            validators(key, "the cosigner.toml of each"),
+            validators(key, "each cosigner.toml"),
             format!(
-                "Copy each directory whole to its own machine, for example\n  \
+                "Copy each complete home directory to its own machine, for example:\n  \
                  scp -rp {} HOST:/var/lib/cosigner\n\
-                 Then delete {out}/cosigner-* here: no home may run twice.",
+                 Then delete {out}/cosigner-* from this machine. Never run two copies of a home \
+                 directory.",
                 first.display()
             ),
-            format!("{} (key in cosigner.toml; the same on all of them.)", reach(source)),
+            format!("{} All cosigners have the same `key` in cosigner.toml.", reach(source)),
             on_each_machine("--home /var/lib/cosigner"),
-            listen_step(key, signer, "the cosigners only"),
+            listen_step(key, signer, "the cosigners"),
         ])
     };
     // I7 in the operator's words.
     let (t, n) = (approvals.t(), approvals.n());
     let down = match n - t {
-        0 => "none may be down".to_owned(),
-        down => format!("{down} may be down"),
+        0 => "all must be online".to_owned(),
+        down => format!("tolerates {down} offline"),
     };
     let more = format!(
         "backend     {}\ngrants      {t} of {n} cosigners agree before the key is used: {down}\n",
         describe(source)
     );
     format!(
-        "{}{steps}\
-         Run `cosigner backup` for each home. Never bring state/ back from a backup.\n\
-         The key is whole, and within reach of every node: who takes over one of them has it, or the use\n\
-         of it. With shares (cosigner split-key) it takes several.\n",
+        "{}{steps}Run `cosigner backup` for each home directory. Never copy state/ back from a \
+         backup.\n\
+         Every cosigner has access to the whole key, so an attacker who compromises one can use \
+         it.\n\
+         With a split key (`cosigner split-key`), an attacker needs several machines.\n",
         cluster_heading(new, &more, written)
     )
 }
@@ -117,25 +123,28 @@ fn token_name(token: &Pkcs11Source) -> String {
 /// Two signers with one key are the double sign that everything here prevents.
 fn stop(key: &NewKey<'_>, source: &Source, homes: &str) -> String {
     let again = match key.record.mark() {
-        Some(_) => "since the height or state file that you gave was taken",
-        None => "anything for this chain by now",
+        Some(_) => "anything above the state that you provided",
+        None => "anything for this chain",
     };
     let key_file = match (keep_key_file_step(&key.args.chain_id), source) {
         (Some(step), _) => format!(" {step}"),
-        (None, Source::File(_)) => " Take the key file away from the validator.".to_owned(),
+        (None, Source::File(_)) => " Remove the key file from the node.".to_owned(),
         (None, Source::Pkcs11(_) | Source::AwsKms(_)) => String::new(),
     };
+    if key.record.awaits_begin() && !key_file.is_empty() {
+        return format!("At the cutover, once the node has stopped:{key_file}");
+    }
     let now = format!(
-        "Stop whatever signs with this key now (the validator itself, tmkms, Horcrux, another cosigner), for \
-         good: two signers do not know of each other. If it has signed {again}, delete {homes} and make them \
-         again with the present state.{key_file}"
+        "Permanently stop the old signer of this key (the node itself, tmkms, Horcrux or another \
+         cosigner). Two independent signers can double-sign. If the old signer has signed {again}, \
+         delete {homes} and run this command again with its current state.{key_file}"
     );
     stop_step(key, now)
 }
 
 fn validators(key: &NewKey<'_>, file: &str) -> String {
     match key.args.validators.as_slice() {
-        [] => format!("Add a [[validator]] to {file}, see the comment there."),
+        [] => format!("Add a [[validator]] table to {file}, as the comment in that file shows."),
         _ => String::new(),
     }
 }
@@ -144,24 +153,26 @@ fn validators(key: &NewKey<'_>, file: &str) -> String {
 fn reach(source: &Source) -> String {
     match source {
         Source::File(file) if file.path.is_absolute() => format!(
-            "Every node needs the key: copy the key file to {} on each machine, mode 0600.",
+            "Every cosigner needs the key. Copy the key file to {} on each machine, with \
+             permissions 0600.",
             file.path.display()
         ),
         Source::File(file) => format!(
-            "Every node needs the key: copy the key file into each home, as {} there, mode 0600.",
+            "Every cosigner needs the key. Copy the key file into each home directory as {}, with \
+             permissions 0600.",
             file.path.display()
         ),
         Source::Pkcs11(token) => format!(
-            "Every node needs the key: on each machine the module {}, and with it \
-             {} with {}: a token on the network, or its copy. The PIN is read {}.",
+            "Every cosigner needs the key. Each machine needs the module {} and access to {} with \
+             {}, either over the network or as a copy of the token. The PIN is read {}.",
             token.module.display(),
             token_name(token),
             key_name(token),
             pin(&token.pin)
         ),
         Source::AwsKms(kms) => format!(
-            "Every node needs the key: on each machine credentials that allow kms:GetPublicKey and kms:Sign \
-             with {}.",
+            "Every cosigner needs the key. Each machine needs credentials that allow \
+             kms:GetPublicKey and kms:Sign on {}.",
             kms.key_id
         ),
     }
@@ -170,7 +181,7 @@ fn reach(source: &Source) -> String {
 fn pin(pin: &Pin) -> String {
     match pin {
         Pin::Inline(_) => "from cosigner.toml".to_owned(),
-        Pin::Env(name) => format!("from the variable {name}"),
-        Pin::File(path) => format!("from {}, mode 0600", path.display()),
+        Pin::Env(name) => format!("from the environment variable {name}"),
+        Pin::File(path) => format!("from {}, which must have permissions 0600", path.display()),
     }
 }

@@ -7,19 +7,22 @@ use crate::config::HostPort;
 use crate::home::Home;
 use crate::node::ChangeRequest;
 
-/// Tell the other members that this one has a new address
+/// Announce this cosigner's new address to the other cosigners
 ///
-/// Run it on the member that has moved, while its node runs. Each of the others writes the address into its cluster.toml, and dials it.
-/// That needs no approval: whoever answers there has to show this member's certificate. If the port is another one, change `listen` of
-/// `[node]` first, and reload.
+/// Run this on the cosigner that has moved, while it is running. The other cosigners save the
+/// address in their cluster.toml and connect to it. No approval is needed, because the cosigner
+/// must still present its certificate at the new address.
+///
+/// If the port has changed, first update `listen` in `[node]` and run `cosigner reload`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner member address --home /var/lib/cosigner 10.0.0.99:2222
 
-Exit codes: 0 all members have it; 1 some have not, or no node runs; 2 bad usage.")]
+Exit codes: 0 all cosigners have the new address; 1 some do not, or this cosigner is not running;
+2 bad usage.")]
 pub(in crate::cli) struct Args {
-    /// Where the other members reach this one now
+    /// The new address at which the other cosigners can reach this cosigner
     #[arg(value_name = "HOST:PORT", value_parser = host_port)]
     address: HostPort,
 }
@@ -27,6 +30,7 @@ pub(in crate::cli) struct Args {
 pub(super) fn run(home: &Home, Args { address }: &Args) -> Result<(), Failure> {
     ask(home, ChangeRequest::Address(address.to_string()))?;
     print(&format!(
-        "All members reach this one at {address}. Run `cosigner backup` on each cosigner again.\n"
+        "All cosigners now use {address} for this cosigner. Run `cosigner backup` on each cosigner \
+         again.\n"
     ))
 }

@@ -15,46 +15,61 @@ use crate::home::{
 use crate::node::ControlRequest;
 use crate::types::MemberId;
 
-/// Add members to the list of this one
+/// Add cosigners to this cosigner's member list
 ///
-/// Run it on every present member, one after the other, with the same lines, and compare the number that it prints. The node
-/// may run, and goes on signing. A new member has no share before `cosigner reshare --add`.
+/// Prefer `cosigner invite`, `cosigner join` and `cosigner propose --add`. Use this command only if
+/// an existing cosigner is offline or is running an older release.
+///
+/// Run it on every existing cosigner, one at a time, with the same join requests. Then compare the
+/// verification code (`number`). A running cosigner keeps signing. A new cosigner has no share
+/// until you run `cosigner reshare --add`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner member add --home /var/lib/cosigner '10.0.0.14:2222 sha256:7d2c…'
 
-Exit codes: 0 done; 1 the node or the disk failed; 2 bad usage; 3 the home is not fit for it.")]
+Exit codes: 0 done; 1 cosigner or disk error; 2 bad usage; 3 the home directory is not usable.")]
 pub(in crate::cli) struct AddArgs {
-    /// The lines that `member new` has printed on the new members; or files with them; or - for standard input
+    /// The join requests that `cosigner member new` printed on the new cosigners. Pass them as
+    /// text, as files, or as - for standard input
     #[arg(value_name = "LINE|FILE", required = true)]
     lines: Vec<String>,
 }
 
-/// Make this machine a member that the others have added
+/// Set up this machine as a cosigner that was added with `member add`
 ///
-/// Run `member new` here first, and `member add` on the others with the line that it prints. Then copy cluster.toml of one of
-/// them here, with certificates.toml if it has one.
+/// Prefer `cosigner join` and `cosigner propose --add`. Use this command only to continue after
+/// `cosigner member add`.
+///
+/// First run `cosigner member new` here, and pass its join request to `cosigner member add` on the
+/// other cosigners. Then copy cluster.toml from one of them into this home directory, along with
+/// certificates.toml if it exists.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner member join --home /var/lib/cosigner
 
-Exit codes: 0 done; 1 the disk failed; 2 bad usage, or this machine is not in the list; 3 the home belongs to a node already.")]
+Exit codes: 0 done; 1 disk error; 2 bad usage, or this machine is not in the member list; 3 the home
+directory is already set up.")]
 pub(in crate::cli) struct JoinArgs {}
 
-/// Remove members without shares from the list of this one
+/// Remove cosigners without shares from this cosigner's member list
 ///
-/// First take their shares away with `cosigner reshare --remove`. Then run this on every member that stays. The node may run,
-/// and goes on signing.
+/// Prefer `cosigner propose --remove`. Use this command only if a remaining cosigner is offline or
+/// is running an older release, or to finish a removal that was started with `cosigner reshare
+/// --remove`.
+///
+/// First revoke the shares with `cosigner reshare --remove`. Then run this command on every
+/// remaining cosigner. A running cosigner keeps signing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner member remove --home /var/lib/cosigner 4 5
 
-Exit codes: 0 done; 1 the node or the disk failed; 2 bad usage, or a member has a share; 3 the home is not fit for it.")]
+Exit codes: 0 done; 1 cosigner or disk error; 2 bad usage, or a cosigner to remove still has a
+share; 3 the home directory is not usable.")]
 pub(in crate::cli) struct RemoveArgs {
-    /// The numbers of the members
+    /// Member IDs of the cosigners to remove
     #[arg(value_name = "ID", required = true, value_parser = member)]
     members: Vec<MemberId>,
 }
@@ -67,8 +82,9 @@ pub(super) fn add(home: &Home, args: &AddArgs) -> Result<(), Failure> {
         .iter()
         .map(|line| NewMember { address: line.address.to_string(), certificate: line.certificate });
     let steps = next_steps(&[
-        "Do the same on the next member.".to_owned(),
-        "When all have them, compare the number, and run `cosigner member join` on the new ones."
+        "Run the same command on the next existing cosigner.".to_owned(),
+        "When all existing cosigners are updated, compare the verification code (`number`). Then \
+         run `cosigner member join` on each new cosigner."
             .to_owned(),
     ]);
     print(&(changed(home, &MemberChange::Add(joining.collect()))? + &steps))
@@ -76,7 +92,8 @@ pub(super) fn add(home: &Home, args: &AddArgs) -> Result<(), Failure> {
 
 /// Changes the list, through the node of this home if that runs. Returns the new one in words.
 fn changed(home: &Home, change: &MemberChange) -> Result<String, Failure> {
-    let known = known_members(home)?.ok_or_else(|| Failure::usage("this node signs alone"))?;
+    let known = known_members(home)?
+        .ok_or_else(|| Failure::usage("this is a standalone signer, so it has no member list"))?;
     // Say what cannot be before anything is asked.
     let list = without_ended_whole_keys(home, &home.cluster()?);
     change.apply(&list, &known.certificates, known.me).map_err(Failure::usage)?;
@@ -93,12 +110,15 @@ fn changed(home: &Home, change: &MemberChange) -> Result<String, Failure> {
 pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<(), Failure> {
     let list = list_of_another(home)?;
     let identity = new_identity(home)?.ok_or_else(|| {
-        Failure::usage("this home has no identity yet: run `cosigner member new`, and `cosigner member add` on the others")
+        Failure::usage(
+            "this home directory has no identity yet. Run `cosigner member new` here, then \
+             `cosigner member add` on the other cosigners",
+        )
     })?;
     let me = list.member_by_pin(identity.pin()).ok_or_else(|| {
         Failure::usage(
-            "cluster.toml does not have this machine: run `cosigner member add` on the others with the line that `cosigner \
-             member new` prints, and copy the file again",
+            "cluster.toml does not list this machine. Pass the join request from `cosigner member \
+             new` to `cosigner member add` on the other cosigners, then copy cluster.toml again",
         )
     })?;
     write_joining(home, &place_of(&list, me)?, &identity, &list, now())?;
@@ -106,7 +126,8 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<(), Failure> {
     let steps = next_steps(&[
         format!("Run\n  cosigner start --home {}", home.root().display()),
         format!(
-            "When all new members run, run `cosigner reshare --add {me}` on every member. The last run gives it a share."
+            "When all new cosigners are running, run `cosigner reshare --add {me}` on every \
+             cosigner. This cosigner receives its share after the last run."
         ),
         SERVE.to_owned(),
     ]);
@@ -115,6 +136,8 @@ pub(super) fn join(home: &Home, _: &JoinArgs) -> Result<(), Failure> {
 
 pub(super) fn remove(home: &Home, args: &RemoveArgs) -> Result<(), Failure> {
     let leaving = args.members.clone();
-    let step = "Do the same on the next member that stays. Stop each one that has left for good, and destroy its home.".to_owned();
+    let step = "Run the same command on the next remaining cosigner. Stop and disable each \
+                removed cosigner, and destroy its home directory."
+        .to_owned();
     print(&(changed(home, &MemberChange::Remove(leaving))? + &next_steps(&[step])))
 }

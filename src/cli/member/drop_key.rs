@@ -8,19 +8,23 @@ use crate::fs::replace;
 use crate::home::{Home, list_without_key};
 use crate::types::ChainId;
 
-/// Take the key of a chain that has ended out of the member list
+/// Remove the key of a retired chain from the member list
 ///
-/// For a whole key, or a split key of which too few shares are left: they cannot be moved, so their holders could never leave. Take the chain out of
-/// cosigner.toml and reload first. Then run this on every member, one after the other, each while it is stopped. The share and
-/// the watermark stay in the home, but nothing signs with them any more.
+/// Use this for a whole key, or for a split key with too few shares left. Such a key cannot be
+/// reshared, so its cosigners could otherwise never leave the cluster.
+///
+/// First run `cosigner chain remove`, or remove the chain from cosigner.toml and reload. Then stop
+/// each cosigner in turn and run this command on it. The share and the watermark stay in the home
+/// directory, but are no longer used for signing.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner member drop-key --home /var/lib/cosigner kava-8
 
-Exit codes: 0 done; 1 the disk failed; 2 the list has no such key, or its chain has not ended; 3 the node runs, or nothing was typed.")]
+Exit codes: 0 done; 1 disk error; 2 the member list has no such key, or its chain is not retired;
+3 the cosigner is running, or you did not confirm.")]
 pub(in crate::cli) struct Args {
-    /// The chain
+    /// Chain ID
     #[arg(value_name = "CHAIN", value_parser = chain_id)]
     chain: ChainId,
 }
@@ -30,13 +34,15 @@ pub(super) fn run(home: &Home, Args { chain }: &Args) -> Result<(), Failure> {
     let next = list_without_key(home, home.cluster()?, chain).map_err(Failure::usage)?;
     confirm(
         format_args!(
-            "This cluster will never sign with the key of chain {chain} again. Type the chain id to go on: "
+            "This cluster will never sign with the key of chain {chain} again. Type the chain ID \
+             to continue: "
         ),
         chain.as_str(),
     )?;
     let path = home.cluster_toml();
     replace(&path, render_cluster(&next).as_bytes()).map_err(Failure::could_not("write", &path))?;
     print(&format!(
-        "The list has no key of chain {chain} any more. Start this cosigner, and do the same on the next one.\n"
+        "Removed the key of chain {chain} from the member list. Start this cosigner, then repeat \
+         on the next cosigner.\n"
     ))
 }

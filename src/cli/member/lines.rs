@@ -57,19 +57,21 @@ pub(in crate::cli) fn read_lines(text: &str) -> Result<Vec<MemberLine>, Failure>
             pin.parse().map_err(|why: ValueError| Failure::usage(format!("{address}: {why}")))?;
         if let Some(other) = lines.iter().find(|other| other.address == address) {
             return Err(Failure::usage(format!(
-                "two lines have the address {}: each member has a line and an address of its own",
+                "two join requests have the address {}. Each cosigner needs one join request and \
+                 its own address",
                 other.address
             )));
         }
         if let Some(other) = lines.iter().find(|other| other.certificate == certificate) {
             return Err(Failure::usage(format!(
-                "the lines with {} and {address} have the same certificate, so they are of one member: leave out the older one",
+                "the join requests for {} and {address} have the same certificate, so they come \
+                 from the same cosigner. Leave out the older request",
                 other.address
             )));
         }
         lines.push(MemberLine { address, certificate });
     }
-    if lines.is_empty() { Err(Failure::usage("there is no line of a member")) } else { Ok(lines) }
+    if lines.is_empty() { Err(Failure::usage("no join request was found")) } else { Ok(lines) }
 }
 
 /// Leaves out the words of `join`'s output, or of a mail, around the lines. A word that could be part of a line stays, so that
@@ -108,13 +110,15 @@ fn not_a_line(word: &str) -> Failure {
     let may_be_secret = word.len() >= 32 && !word.contains(['.', ':']);
     let word = if may_be_secret { "a long word".to_owned() } else { format!("{word:?}") };
     Failure::usage(format!(
-        "{word} is not an address: the line of a member is HOST:PORT sha256:…, as `cosigner join` or `cosigner member new` prints it"
+        "{word} is not an address. A join request has the form `HOST:PORT sha256:…`, as printed by \
+         `cosigner join` or `cosigner member new`"
     ))
 }
 
 fn lacks_certificate(address: &HostPort) -> Failure {
     Failure::usage(format!(
-        "{address} is not followed by a certificate, sha256:…: copy the whole line that `cosigner join` or `cosigner member new` has printed"
+        "{address} is not followed by a certificate fingerprint (sha256:…). Copy the whole join \
+         request from `cosigner join` or `cosigner member new`"
     ))
 }
 
@@ -159,7 +163,7 @@ mod tests {
     fn what_is_not_a_line_or_not_of_a_member_of_its_own_is_refused() {
         let [a, b] = ['a', 'b'].map(pin);
         for (text, says) in [
-            (String::new(), "no line"),
+            (String::new(), "no join request"),
             ("10.0.0.1:2222".to_owned(), "is not followed by a certificate"),
             (format!("{a} 10.0.0.1:2222"), "is not an address"),
             (format!("10.0.0.1 {a}"), "is not an address"),
@@ -169,9 +173,9 @@ mod tests {
             (format!("10.0.0.1:2222 {}", a.strip_suffix("aa").unwrap()), "64 hex digits"),
             (format!("10.0.0.1:2222 {a}a"), "64 hex digits"),
             (format!("10.0.0.1:2222 {a} 10.0.0.2:2222"), "10.0.0.2:2222 is not followed"),
-            (format!("10.0.0.1:2222 {a} 10.0.0.1:2222 {b}"), "two lines have the address"),
+            (format!("10.0.0.1:2222 {a} 10.0.0.1:2222 {b}"), "two join requests have the address"),
             (format!("10.0.0.1:2222 {a} 10.0.0.2:2222 {a}"), "the same certificate"),
-            (format!("10.0.0.1:2222 {a} 10.0.0.1:2222 {a}"), "two lines have the address"),
+            (format!("10.0.0.1:2222 {a} 10.0.0.1:2222 {a}"), "two join requests have the address"),
         ] {
             let refused = read_lines(&text).unwrap_err().message;
             assert!(refused.contains(says), "{text}: {refused}");

@@ -11,21 +11,28 @@ use crate::types::{Cluster, MemberId, name_members};
 
 const WORD: &str = "replace";
 
-/// Make this machine a member whose own machine is lost, and for whose keys/ there is no backup
+/// Set up this machine to replace a lost cosigner that has no backup
 ///
-/// Put the cluster.toml of another cosigner into a home with nothing else, and its certificates.toml if it has one. This
-/// command makes the rest: an identity that the others accept after one command on each, and a state that they restore.
-/// Then `cosigner reshare`, on another cosigner, gives this one a share with all others; no vote waits for any of it.
+/// Prefer `cosigner invite`, `cosigner join` and `cosigner propose --replace`. Use this command
+/// only if a remaining cosigner is offline or is running an older release. If you have a backup,
+/// use `cosigner restore` instead, or `cosigner state rejoin` for a copy of keys/.
 ///
-/// Stop the lost machine for good first, if it still runs. With a backup of keys/, use `cosigner state rejoin` instead.
+/// If the lost cosigner is still running, stop and disable it first. Copy cluster.toml from another
+/// cosigner into an empty home directory, along with certificates.toml if it exists. This command
+/// then creates a new identity, which you accept with one command on each of the other cosigners.
+/// The state is recovered from them.
+///
+/// Finally, run `cosigner reshare` on another cosigner to give all cosigners new shares. Signing
+/// continues throughout.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner member replace 3 --home /var/lib/cosigner
 
-Exit codes: 0 done; 1 the disk failed; 2 bad usage, or no member list; 3 the home belongs to a node already.")]
+Exit codes: 0 done; 1 disk error; 2 bad usage, or no member list; 3 the home directory is already
+set up.")]
 pub(in crate::cli) struct Args {
-    /// The number of the lost member
+    /// Member ID of the lost cosigner
     #[arg(value_name = "ID", value_parser = member)]
     member: MemberId,
 }
@@ -36,8 +43,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let lost = place_of(&cluster, me)?;
     confirm(
         format_args!(
-            "This machine becomes member {me}, with a new identity and without a share. The machine that was member {me} must be \
-         stopped for good.\nType {WORD} to go on: "
+            "This machine will become cosigner {me}, with a new identity and no share. The \
+             previous cosigner {me} must be stopped and must never run again.\n\
+             Type {WORD} to continue: "
         ),
         WORD,
     )?;
@@ -52,27 +60,30 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let steps = next_steps(&[
         format!("On {others}, run\n  cosigner certificate accept {me} {pin}"),
         format!(
-            "The others look for member {me} at {address}. If this machine has another address, set `addresses` of [node] in \
-             their cosigner.toml, and run `cosigner reload` there."
+            "The other cosigners expect cosigner {me} at {address}. If this machine has a \
+             different address, set `addresses` under [node] in their cosigner.toml, and run \
+             `cosigner reload` there."
         ),
-        format!("Start this one: cosigner start --home {root}"),
-        "When `cosigner status` shows it as up, run `cosigner reshare` on another cosigner. It gives this one a share of each \
-         split key."
+        format!("Start this cosigner: cosigner start --home {root}"),
+        "When `cosigner status` shows this cosigner as up, run `cosigner reshare` on another \
+         cosigner. That gives this cosigner a share of each split key."
             .to_owned(),
         SERVE.to_owned(),
     ]);
-    print(&format!("This is member {me} now.\n{steps}"))
+    print(&format!("This machine is now cosigner {me}.\n{steps}"))
 }
 
 /// What is left when a member has got its share.
-pub(super) const SERVE: &str = "Add the validators to cosigner.toml here, where each [[chain]] is now, run `cosigner reload`, and run `cosigner backup` on each cosigner.";
+pub(super) const SERVE: &str = "Add a [[validator]] table for each [[chain]] in this cosigner's \
+    cosigner.toml, and run `cosigner reload`. Then run `cosigner backup` on each cosigner.";
 
 /// The member list in a home that has nothing else of a node.
 pub(super) fn list_of_another(home: &Home) -> Result<Cluster, Failure> {
     check_absent([home.cosigner_toml(), home.keys(), home.state()], "--home")?;
     if !home.cluster_toml().exists() {
         return Err(Failure::usage(format!(
-            "{} has no cluster.toml: copy it from another cosigner, with certificates.toml if there is one",
+            "{} has no cluster.toml. Copy it from another cosigner, along with certificates.toml \
+             if it exists",
             home.root().display()
         )));
     }
@@ -87,7 +98,7 @@ pub(in crate::cli) fn place_of(cluster: &Cluster, member: MemberId) -> Result<Co
     let place = places.into_iter().zip(cluster.members().keys()).find(|(_, id)| **id == member);
     let (place, _) = place.ok_or_else(|| {
         let known = name_members(cluster.members().keys());
-        Failure::usage(format!("there is no member {member} in cluster.toml, only {known}"))
+        Failure::usage(format!("cluster.toml has no cosigner {member}, only {known}"))
     })?;
     Ok(Cosigner { id: member, ..place })
 }

@@ -20,28 +20,30 @@ use crate::watermark::{Dialect, Record, read_state};
 #[derive(Debug, clap::Args)]
 #[command(group = ArgGroup::new("floor").required(true))]
 pub(in crate::cli) struct ChainArgs {
-    /// The chain that the key signs for
+    /// Use the key for this chain
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     pub(in crate::cli) chain_id: ChainId,
-    /// The validator's priv_validator_state.json, copied after its last signature: no block or vote that it
-    /// signed is signed again with other content
+    /// Start from this priv_validator_state.json, copied after the old signer's last signature.
+    /// Nothing that conflicts with its blocks or votes is signed
     #[arg(long, value_name = "FILE", group = "floor")]
     state_file: Option<PathBuf>,
-    /// Sign nothing at or below this height, in any round. For a key that another signer has used, give
-    /// a height that the chain has not reached
+    /// Sign nothing at or below this height, in any round. If another signer has used the key,
+    /// choose a height that the chain has not reached
     #[arg(long, value_name = "H", group = "floor", value_parser = height)]
     state_height: Option<Height>,
-    /// This key has never signed anything for this chain, anywhere
+    /// Declare that this key has never signed anything for this chain, anywhere
     #[arg(long, group = "floor")]
     never_signed: bool,
-    /// The old signer goes on for now: nothing is signed, and no validator is dialled, before `cosigner begin` says what it has
-    /// signed
+    /// Stage the key while the old signer keeps running. The cosigner does not sign or connect to
+    /// the node until you activate the key with `cosigner begin`
     #[arg(long, group = "floor")]
     state_later: bool,
-    /// What the chain's addresses begin with, before valcons [default: that of a known network, else cosmos]
+    /// Set the chain's bech32 prefix, without valcons [default: the known network's prefix,
+    /// otherwise cosmos]
     #[arg(long, value_name = "PREFIX", value_parser = prefix)]
     bech32_prefix: Option<Bech32Prefix>,
-    /// A validator to dial, tcp://host:port, unix://path or noise://PEERID@ip:port; may be repeated
+    /// Connect to the node at tcp://host:port, unix://path or noise://PEERID@ip:port; may be
+    /// repeated
     #[arg(long = "validator", value_name = "ADDR")]
     pub(in crate::cli) validators: Vec<ValidatorAddress>,
     // Not a flattened `NewChainRpc`: clap would then never fill the `Option<ChainArgs>` of `init`.
@@ -72,9 +74,8 @@ impl ChainArgs {
         // clap has seen to it that exactly one of the flags is there.
         let Some(path) = &self.state_file else { return Ok(Record::never_signed(now)) };
         let shown = path.display();
-        let text = read_text(path).map_err(|why| {
-            Failure::usage(format!("--state-file {shown}: cannot be read: {why}"))
-        })?;
+        let text = read_text(path)
+            .map_err(|why| Failure::usage(format!("cannot read --state-file {shown}: {why}")))?;
         let verify = |message: &[u8], signature: &[u8]| verifies(key, message, signature);
         let read = |dialect| read_state(dialect, "", &text, &self.chain_id, &verify);
         // Only sign bytes that verify tell gno.land's file from those of programs that count steps in another way.
@@ -87,9 +88,9 @@ impl ChainArgs {
         match mark {
             Some(mark) => Ok(Record::moved_in(mark, now)),
             None => Err(Failure::usage(format!(
-                "--state-file {shown} says that this key has never signed; if that is really so, give --never-signed instead. \
-                 If it has signed, this file was reset: find the real one, or give a height that the chain has not \
-                 reached, some blocks above its latest one: --state-height H"
+                "--state-file {shown} says that this key has never signed. If that is true, use \
+                 --never-signed instead. Otherwise the file was reset. Find the real state file, \
+                 or pass --state-height H with a height a few blocks above the chain's latest block"
             ))),
         }
     }
@@ -104,15 +105,15 @@ impl ChainArgs {
     fn check_validators(&self) -> Result<(), Failure> {
         if let Some(every) = self.validators.iter().find(|address| address.is_every_interface()) {
             return Err(Failure::usage(format!(
-                "--validator {every} names every interface of a machine, where the validator listens: write the address of its machine, \
-                 127.0.0.1 if it is this one"
+                "--validator {every} is a wildcard listen address. Use the address of the node's \
+                 machine, or 127.0.0.1 if the node runs on this machine"
             )));
         }
         let mut seen = BTreeSet::new();
         match self.validators.iter().map(ToString::to_string).find(|one| !seen.insert(one.clone()))
         {
             Some(twice) => {
-                Err(Failure::usage(format!("--validator {twice} is named twice; remove one")))
+                Err(Failure::usage(format!("--validator {twice} is listed twice. Remove one")))
             }
             None => Ok(()),
         }

@@ -36,7 +36,7 @@ pub(in crate::cli) fn cosigners(
     for (number, address) in (1_u64..).zip(addresses) {
         if cosigners.iter().any(|other| other.address == *address) {
             return Err(Failure::usage(format!(
-                "--cosigner {address} is named twice; each cosigner has an address of its own"
+                "--cosigner {address} is listed twice. Each cosigner needs its own address"
             )));
         }
         // The threshold's check has refused more cosigners than ids.
@@ -44,7 +44,7 @@ pub(in crate::cli) fn cosigners(
         let shared = cosigners.iter().find(|other| same_machine(&other.address, address));
         if let Some(other) = shared.filter(|_| address.loopback().is_none()) {
             warnings.push(format!(
-                "cosigners {} and {id} are on one machine, {}: {then}",
+                "cosigners {} and {id} are on the same machine ({}): {then}",
                 other.id,
                 address.host()
             ));
@@ -95,13 +95,13 @@ pub(in crate::cli) fn check_absent(
         match fs::symlink_metadata(&path) {
             Ok(_) => {
                 return Err(Failure::refused(format!(
-                    "{} exists already, and homes are never overwritten: give another {flag}, \
-                     or move away what is there if you are sure that no cosigner runs with it",
+                    "{} already exists and will not be overwritten. Choose another {flag}, or move \
+                     the existing files away if you are sure that no cosigner is using them",
                     path.display()
                 )));
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
-            Err(error) => return Err(Failure::could_not("look at", &path)(error)),
+            Err(error) => return Err(Failure::could_not("access", &path)(error)),
         }
     }
     Ok(())

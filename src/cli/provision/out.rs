@@ -23,7 +23,7 @@ impl Out {
     pub(in crate::cli) fn make(directory: &Path) -> Result<Self, Failure> {
         let new = !directory.exists();
         let made = DirBuilder::new().recursive(true).mode(0o700).create(directory);
-        made.map_err(Failure::could_not("make", directory))?;
+        made.map_err(Failure::could_not("create", directory))?;
         let suffix = hex::encode(random::<8>()?);
         let unfinished = directory.join(format!(".unfinished-{suffix}"));
         let out = Self { directory: directory.to_owned(), new, unfinished, finished: Vec::new() };
@@ -36,7 +36,8 @@ impl Out {
         settle(&self.unfinished)?;
         for name in names {
             let to = self.directory.join(name);
-            give_name(&self.unfinished.join(name), &to).map_err(Failure::could_not("name", &to))?;
+            give_name(&self.unfinished.join(name), &to)
+                .map_err(Failure::could_not("create", &to))?;
             self.finished.push(to);
         }
         fs::remove_dir(&self.unfinished).map_err(Failure::could_not("remove", &self.unfinished))?;
@@ -70,7 +71,7 @@ impl Drop for Out {
             match removed {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => {
                     crate::cli::note(format_args!(
-                        "warning: remove {} yourself: {error}",
+                        "warning: could not remove {}: {error}. Delete it manually",
                         path.display()
                     ));
                 }
@@ -87,12 +88,12 @@ impl Drop for Out {
 pub(super) fn random<const BYTES: usize>() -> Result<[u8; BYTES], Failure> {
     let mut bytes = [0; BYTES];
     getrandom::fill(&mut bytes)
-        .map_err(|why| Failure::failed(format!("no randomness from the system: {why}")))?;
+        .map_err(|why| Failure::failed(format!("could not get random bytes: {why}")))?;
     Ok(bytes)
 }
 
 pub(super) fn make_directory(path: &Path) -> Result<(), Failure> {
-    DirBuilder::new().mode(0o700).create(path).map_err(Failure::could_not("make", path))
+    DirBuilder::new().mode(0o700).create(path).map_err(Failure::could_not("create", path))
 }
 
 pub(in crate::cli) fn write_file(path: &Path, content: impl AsRef<[u8]>) -> Result<(), Failure> {
@@ -104,7 +105,7 @@ fn settle(path: &Path) -> Result<(), Failure> {
     let directory = path.is_dir();
     let mode = if directory { 0o700 } else { 0o600 };
     fs::set_permissions(path, Permissions::from_mode(mode))
-        .map_err(Failure::could_not("make private", path))?;
+        .map_err(Failure::could_not("set the permissions of", path))?;
     if directory {
         for entry in fs::read_dir(path).map_err(Failure::could_not("list", path))? {
             settle(&entry.map_err(Failure::could_not("list", path))?.path())?;
@@ -151,7 +152,7 @@ mod tests {
             let theirs = root.path().join(taken);
             fs::write(&theirs, "theirs").unwrap();
             let finished = out.finish(&["state".to_owned(), "cosigner.toml".to_owned()]);
-            assert!(finished.unwrap_err().message.starts_with("could not name"));
+            assert!(finished.unwrap_err().message.starts_with("could not create"));
             assert_eq!(fs::read_to_string(&theirs).unwrap(), "theirs");
             assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1, "nothing else is left");
         }

@@ -26,8 +26,8 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
         Some(hrs) if is_floor(hrs) => {
             format!("{}: nothing at or below this height is signed", hrs.height)
         }
-        Some(hrs) if in_cluster => format!("{hrs}: nothing below is signed, by any cosigner"),
-        Some(hrs) => format!("{hrs}: nothing below is signed"),
+        Some(hrs) if in_cluster => format!("{hrs}: no cosigner signs anything below this"),
+        Some(hrs) => format!("{hrs}: nothing below this is signed"),
         None => "never signed: the first signature may be at any height".to_owned(),
     };
     let settings = required_setting_lines(chain);
@@ -41,7 +41,7 @@ pub(in crate::cli) fn key_heading(key: &NewKey<'_>, in_cluster: bool) -> String 
 /// A line with who the signer is, if a validator has to know.
 pub(in crate::cli) fn peer_line(key: &NewKey<'_>, signer: &PeerId) -> String {
     if key.args.validators.iter().any(|address| matches!(address, Address::Noise { .. })) {
-        return format!("peer id     {signer}: the signer that noise:// validators pin\n");
+        return format!("peer id     {signer}: identifies this signer to noise:// nodes\n");
     }
     String::new()
 }
@@ -79,8 +79,9 @@ pub(in crate::cli) fn stop_step(key: &NewKey<'_>, now: String) -> String {
 pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
     match key.record.awaits_begin() {
         true => {
-            "When all is ready, stop the old signer for good, and give its state to `cosigner begin`; in a cluster, \
-             `cosigner approve` on the others follows. "
+            "When you are ready for the cutover, stop the old signer permanently and pass its \
+             final state to `cosigner begin`. In a cluster, then run `cosigner approve` on the \
+             other cosigners. "
         }
         false => "",
     }
@@ -90,8 +91,9 @@ pub(in crate::cli) fn begin_step(key: &NewKey<'_>) -> &'static str {
 pub(in crate::cli) fn listen_step(key: &NewKey<'_>, signer: &PeerId, who: &str) -> String {
     let begin = begin_step(key);
     format!(
-        "{begin}In the validator's config.toml set\n  priv_validator_laddr = \"{}\"\n\
-         (reachable for {who}), and start it.",
+        "{begin}Set this in the node's config.toml:\n  \
+         priv_validator_laddr = \"{}\"\n\
+         Allow only {who} to reach that address, then start the node.",
         listen_address(key, "0.0.0.0", signer)
     )
 }
@@ -134,16 +136,18 @@ pub(in crate::cli) fn trial_steps(
     warning: &str,
 ) -> String {
     let add = match new.key.args.validators.as_slice() {
-        [] => "- Add a [[validator]] to the cosigner.toml of each, see the comment there.\n",
+        [] => "- Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
         _ => "",
     };
     let start = start_lines(new.out, &new.cosigners);
     format!(
-        "\nAll cosigners are on this machine: for trials only, whoever breaks in here has {at_stake}.\nNext:\n\
-         {add}- Start each in a terminal of its own:\n{start}\
-         - In the validator's config.toml set the following, and start it:\n    \
+        "\nAll cosigners are on this machine, so use this cluster only for testing.\n\
+         An attacker who compromises the machine gets {at_stake}.\n\
+         Next:\n\
+         {add}- Start each cosigner in its own terminal:\n\
+         {start}- Set this in the node's config.toml, and start the node:\n    \
          priv_validator_laddr = \"{}\"\n\
-         - Look:  cosigner status --home {}\n\
+         - Check the cluster: cosigner status --home {}\n\
          {warning}\n",
         listen_address(&new.key, "127.0.0.1", signer),
         new.out.join("cosigner-1").display()

@@ -103,7 +103,7 @@ pub(in crate::cli) fn write_joining(
     now: UnixMillis,
 ) -> Result<(), Failure> {
     let Some(listed) = cluster.members().get(&member.id) else {
-        return Err(Failure::usage(format!("cluster.toml has no member {}", member.id)));
+        return Err(Failure::usage(format!("cluster.toml has no cosigner {}", member.id)));
     };
     let out = Out::make(home.root())?;
     let unfinished = Home::new(&out.unfinished);
@@ -156,7 +156,7 @@ fn write_member(
 
 fn new_noise_identity() -> Result<noise::Identity, Failure> {
     noise::Identity::generate()
-        .map_err(|why| Failure::failed(format!("no identity for noise:// validators: {why}")))
+        .map_err(|why| Failure::failed(format!("could not generate the noise:// identity: {why}")))
 }
 
 /// Refuses a home that has anything of a node in it.

@@ -13,31 +13,33 @@ use crate::keystore::{ShareContent, ShareHead, seal_share};
 use crate::types::ChainId;
 use crate::watermark::peek;
 
-/// Write this home's share of one chain's key to a file, under a passphrase
+/// Export this cosigner's share of a key to a passphrase-protected file
 ///
-/// To carry it to another machine of the same member, into a home with this member's identity in keys/.
-/// The watermark is not in it: it is state, and old state never comes back.
+/// Use this to move a share to another machine of the same cosigner. The destination must have this
+/// cosigner's identity in keys/. The file does not contain the watermark, because an outdated
+/// watermark must never be restored.
 ///
-/// With `--to horcrux` it is a shard of Horcrux, without a passphrase: for the way back, with the share of every member. The
-/// chain then counts as handed over, as after `cosigner state export`.
+/// To migrate to Horcrux, run this with `--to horcrux` on every cosigner. It writes an unencrypted
+/// Horcrux shard and marks the chain as handed over, as `cosigner state export` does.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner share export --home /var/lib/cosigner --chain-id osmosis-1 --out osmosis-1.share
   cosigner share export --home /var/lib/cosigner --chain-id osmosis-1 --to horcrux
 
-Stop the node first. Whoever has the file and its passphrase has the share.")]
+Stop the cosigner first. Anyone who has the file and its passphrase has the share.")]
 pub(in crate::cli) struct Args {
-    /// The chain
+    /// Chain ID
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: ChainId,
-    /// The file to write; never overwritten. With `--to horcrux` it is CHAIN_shard.json if not given
+    /// The file to write; never overwritten [default with `--to horcrux`: CHAIN_shard.json]
     #[arg(long, value_name = "FILE", required_unless_present = "to")]
     out: Option<PathBuf>,
-    /// Write it for another program
+    /// Write the share in another signer's format
     #[arg(long, value_name = "PROGRAM")]
     to: Option<Program>,
-    /// With `--to`: nothing proves that this disk is current, but it was never restored, copied or put back
+    /// With `--to`, confirm that this disk was never restored, copied or rolled back, if nothing
+    /// proves that it is current
     #[arg(long, requires = "to")]
     disk_is_never_restored: bool,
     #[command(flatten)]
@@ -70,7 +72,7 @@ fn out_of(args: &Args, chain: &ChainId) -> PathBuf {
 }
 
 fn no_share(chain: &ChainId, why: &str) -> Failure {
-    Failure::usage(format!("chain {chain}: this home has no share of its key to export{why}"))
+    Failure::usage(format!("this home directory has no share to export for chain {chain}{why}"))
 }
 
 /// Takes a home that has a share of the chain, and names the file to write.
@@ -78,9 +80,9 @@ fn prepare(home: &Home, args: &Args, chain: &ChainId) -> Result<(TakenHome, Path
     let taken = TakenHome::take(home.root())?;
     let listed = taken.list.keys().get(chain);
     let listed =
-        listed.ok_or_else(|| no_share(chain, ": cluster.toml does not have this chain"))?;
+        listed.ok_or_else(|| no_share(chain, ": cluster.toml does not list this chain"))?;
     if listed.threshold.is_none() {
-        return Err(no_share(chain, ": the key is whole, and cosigner.toml says where it is"));
+        return Err(no_share(chain, ": it uses a whole key. See cosigner.toml for its location"));
     }
     if !taken.keystore.has_share(chain)? {
         return Err(no_share(chain, ""));
@@ -97,7 +99,8 @@ fn export(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
     let no_share = |why| no_share(chain, why);
     let settings = tables_of(&taken, chain).ok_or_else(|| {
         no_share(
-            ": cosigner.toml has no [[chain]] for it; put that back first, it goes with the share",
+            ": cosigner.toml has no [[chain]] table for it. Restore that table first, because it \
+             is exported with the share",
         )
     })?;
     let held = taken.keystore.keys(&taken.list, [chain])?;
@@ -118,10 +121,11 @@ fn export(home: &Home, args: &Args, chain: &ChainId) -> Result<(), Failure> {
     let file = seal_share(&head, &content, &passphrase).map_err(|why| refused(&out, &why))?;
     write(&out, &file)?;
     crate::cli::print(&format!(
-        "The share of member {} of chain {chain} is in {}.\n\
-         On the other machine, with the node stopped:\n    \
+        "Wrote the share of cosigner {} for chain {chain} to {}.\n\
+         On the other machine, stop the cosigner and run:\n    \
          cosigner share import {} --state-height H\n\
-         H is a height that the chain has not reached. Only one machine may ever run as member {}.\n",
+         H is a height that the chain has not reached. Only one machine may ever run as \
+         cosigner {}.\n",
         taken.me,
         out.display(),
         out.display(),

@@ -28,7 +28,7 @@ use crate::watermark::{Dialect, Mark, Record, highest};
 /// A program whose shards are shares.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Program {
-    /// `CHAIN_shard.json` of its version 3.
+    /// A Horcrux v3 shard, `CHAIN_shard.json`.
     Horcrux,
 }
 
@@ -75,7 +75,8 @@ impl Import<'_> {
         let running = RunningMember::of(home)?;
         let running = running.ok_or_else(|| {
             Failure::failed(
-                "no node of a cluster runs with this home: start it, and import the shard then",
+                "no cosigner of a cluster is running with this home directory. Start the \
+                 cosigner, then import the shard",
             )
         })?;
         let tables = self
@@ -86,7 +87,8 @@ impl Import<'_> {
         let new = NewChainKey { chain, public_key: &public_key, first: first.as_ref(), tables };
         let Some(made) = running.bring(&new, shard)? else { return crate::cli::print(KEPT) };
         crate::cli::print(&format!(
-            "{}{}{}Then destroy the shards of Horcrux and their backups: enough of them still are the key.\n",
+            "{}{}{}Then destroy the Horcrux shards and their backups. A threshold of them can \
+             still reconstruct the key.\n",
             show(&made),
             describe(&public_key, &default_prefix(chain)) + &network::required_setting_lines(chain),
             next_steps(&made.chain)
@@ -95,7 +97,8 @@ impl Import<'_> {
 
     /// The highest that Horcrux may have signed. `None` if its files know of nothing.
     fn first_record(&self, home: &Home, key: &PublicKey) -> Result<Option<Record>, Failure> {
-        let otherwise = "--state-height H does without the files: give a height that the chain has not reached, some blocks above its latest one";
+        let otherwise = "To continue without the files, use `--state-height H` with a height a few \
+                         blocks above the chain's latest block";
         let read = |path: &PathBuf| {
             read_state_file(home, path, Dialect::Horcrux, self.chain, key, otherwise)
         };
@@ -110,8 +113,8 @@ fn read(path: &Path) -> Result<(MemberId, PublicKey, KeyShare), Failure> {
     // What the parser says could quote the secret.
     let not_one = || {
         Failure::usage(format!(
-            "{}: this is not a shard of Horcrux, CHAIN_shard.json with pubKey, privateShard and id. If it is the share.json of \
-             its version 2, run `horcrux config migrate` first",
+            "{}: not a Horcrux shard. Expected a CHAIN_shard.json with pubKey, privateShard and \
+             id. If this is a share.json from Horcrux v2, run `horcrux config migrate` first",
             path.display()
         ))
     };
@@ -133,7 +136,7 @@ pub(super) fn check_numbers(listed: &ClusterKey) -> Result<(), Failure> {
     let algorithm = listed.public_key.algorithm();
     if algorithm != Algorithm::Ed25519 {
         return Err(Failure::refused(format!(
-            "a shard of Horcrux is one of an ed25519 key, and this one is {algorithm}. Nothing was written"
+            "Horcrux supports only ed25519 keys, but this key is {algorithm}. Nothing was written"
         )));
     }
     let holders: Vec<u16> = listed.verifying_shares.keys().map(|member| member.get()).collect();
@@ -141,8 +144,9 @@ pub(super) fn check_numbers(listed: &ClusterKey) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "Horcrux numbers its cosigners from 1 without a gap, and the shares of chain {} are those of {holders:?}: let those above the gap \
-         leave, and new cosigners join, which get the numbers after the highest. Nothing was written",
+        "Horcrux needs consecutive IDs starting at 1, but the shares of chain {} belong to member \
+         IDs {holders:?}. Use `cosigner propose` to remove the cosigners above the gap, then to \
+         add new cosigners. They get the IDs after the highest remaining ID. Nothing was written",
         listed.chain
     )))
 }
@@ -166,13 +170,16 @@ pub(super) fn export(
     let next = record.hrs().map_or(1, |hrs| hrs.height.get().saturating_add(1));
     write(out, &text)?;
     crate::cli::print(&format!(
-        "The share of member {me} of chain {chain} is in {out}, in clear text. {t} such files of different members are the key.\n\
-         They have to be of the same generation, this one is of {generation}: run no `cosigner reshare` between the exports.\n\
-         Before the first Horcrux starts:\n\
-         1. Stop the cosigners of all members, and keep them from starting again. They do not know what Horcrux signs: both at once \
-         are a double sign.\n\
-         2. Set the state of every Horcrux to the highest height that any member names here. This one names {next}:\n    \
-         horcrux state set {chain} {next}\n{warning}",
+        "Wrote the share of cosigner {me} for chain {chain} to {out}, in plaintext. Any {t} such \
+         files from different cosigners can reconstruct the key.\n\
+         All files must have the same share generation, and this file has generation \
+         {generation}. Do not run `cosigner reshare` between the exports.\n\
+         Before you start any Horcrux instance:\n\
+         1. Stop and disable all cosigners. They do not know what Horcrux signs, so running both \
+         causes a double sign.\n\
+         2. Set the state of every Horcrux instance to the highest height that any cosigner's \
+         export reports. This cosigner reports {next}:\n    horcrux state set {chain} {next}\n\
+         {warning}",
         warning = signed_elsewhere(record),
         out = out.display(),
         t = held.threshold.t(),

@@ -22,14 +22,16 @@ use crate::node::Shard;
 use crate::types::{ChainId, Cluster, ClusterKey, Height, KeyId, MemberId};
 use crate::watermark::{Record, Stored, peek};
 
-/// Bring this member its share of a key: a file of `split-key --members`, a shard of Horcrux, or a file of `share export`
+/// Import this cosigner's share from `split-key --members`, Horcrux or `share export`
 ///
-/// Run it on every member with its own file, as the user that runs the node, while all run. The import on the last one gives all members
-/// new shares of the key, which the files do not fit, and its chain with the validators; they start anew with it one after the other,
-/// and the other chains go on.
+/// Run this on every cosigner with its own file, as the user that runs the cosigner. All cosigners
+/// must be online. After the last import, the cluster reshares the key, so the files no longer
+/// match the active shares. It also adds the chain and its nodes to each configuration. The
+/// cosigners restart one at a time, and other chains keep signing.
 ///
-/// A file of `share export` is for a stopped node. So is one of `split-key` that splits a key which the cluster has already; import
-/// that on all members while they are stopped, one after the other.
+/// Stop the cosigner first if the file comes from `cosigner share export`, or if `cosigner
+/// split-key` split a key that the cluster already has. In the second case, stop each cosigner in
+/// turn and import its file.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
@@ -37,29 +39,31 @@ Examples:
   cosigner share import cosigner-1.share --passphrase-file /run/passphrase
   cosigner share import --from horcrux cosmoshub-4_shard.json --chain-id cosmoshub-4 --threshold 2 --state-later
 
-Delete the file when all members have imported theirs.")]
+Delete the files once all cosigners have imported their shares.")]
 pub(in crate::cli) struct Args {
-    /// The file: cosigner-N.share for member N
+    /// The share file (cosigner-N.share for cosigner N)
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Sign nothing at or below this height, in any round: a height that the chain has not reached. Needed
-    /// for a file of `share export` if this home has no watermark of the chain
+    /// Sign only above this height, which the chain must not have reached yet. Required for a file
+    /// from `share export` if this home directory has no watermark for the chain
     #[arg(long, value_name = "H", group = "floor", value_parser = height)]
     state_height: Option<Height>,
-    /// The file is another program's. Without --state-later, stop that program on all machines first, for good
+    /// Import another signer's shard. Unless you use --state-later, first stop and disable that
+    /// signer on all machines
     #[arg(long, value_name = "PROGRAM", requires_all = ["chain_id", "threshold", "floor"])]
     from: Option<Program>,
-    /// With `--from`: the chain that the key signs for
+    /// With `--from`, the chain that the key signs for
     #[arg(long, value_name = "CHAIN", requires = "from", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// With `--from`: how many of the members sign together
+    /// With `--from`, the threshold of the shards
     #[arg(long, value_name = "T", requires = "from")]
     threshold: Option<u16>,
-    /// With `--from`: a state file of that program, copied after its last signature; may be repeated. The highest of all
-    /// members counts
+    /// With `--from`, the old signer's state file, copied after its last signature; may be
+    /// repeated. The highest state across all cosigners is used
     #[arg(long = "state-file", value_name = "FILE", group = "floor", requires = "from")]
     state_files: Vec<PathBuf>,
-    /// With `--from`: that program goes on for now, and nothing is signed before `cosigner begin`
+    /// With `--from`, stage the key while the old signer keeps running. Nothing is signed until
+    /// `cosigner begin`
     #[arg(long, group = "floor", requires = "from")]
     state_later: bool,
     #[command(flatten)]
@@ -119,26 +123,28 @@ fn open(
 
     let contradicts = |what| {
         Failure::refused(format!(
-            "{}: {what}: another program has written the file, or a later release of `cosigner`",
+            "{}: {what}. The file was written by another program or by a newer release of \
+             `cosigner`",
             args.file.display()
         ))
     };
     let list = parse_cluster(&content.list, &args.file)?;
     if list.members_hash() != head.members || list.serial() != head.serial {
-        return Err(contradicts("its member list is not the one that it names"));
+        return Err(contradicts("its member list does not match its header"));
     }
     let key = list.keys().get(&head.chain).cloned();
-    let key = key.ok_or_else(|| contradicts("its member list lacks its chain"))?;
+    let key = key.ok_or_else(|| contradicts("its member list does not include its chain"))?;
     let share = KeyShare::from_bytes(key.public_key.algorithm(), &content.share)
         .map_err(|_| contradicts("its share is invalid"))?;
     let first = floor(&head, &key.public_key.id(), &content.floor)
-        .ok_or_else(|| contradicts("its watermark is not that of its chain and key"))?;
+        .ok_or_else(|| contradicts("its watermark does not match its chain and key"))?;
     if let (Some(given), Some(in_file)) =
         (given.and_then(Record::hrs), first.as_ref().and_then(Record::hrs))
         && in_file > given
     {
         return Err(Failure::refused(format!(
-            "--state-height is below what {} brings ({given} below {in_file}): take a height that the chain has not reached",
+            "--state-height is below the watermark in {} ({given} is below {in_file}). Use a \
+             height that the chain has not reached",
             args.file.display()
         )));
     }
@@ -168,13 +174,15 @@ fn into_running(
         listed.is_some_and(|it| it.public_key == key.public_key && it.threshold != key.threshold);
     let (Some(first), Some(threshold), false) = (first, key.threshold, is_split_anew) else {
         return Err(Failure::refused(format!(
-            "{file} is for a key that the cluster has already: stop this node for the import"
+            "{file} is for a key that the cluster already has. Stop this cosigner, then import the \
+             file"
         )));
     };
     // I2: the state in a file from before the chain was here, and left again, is not the last one.
     if listed.is_none() && head.serial <= cluster.serial() {
         return Err(Failure::refused(format!(
-            "{file} was made for edition {} of the member list, and this home has edition {}: make it again, from the present cluster.toml",
+            "{file} was created for membership version {}, but this home directory has version \
+             {}. Create the file again from the current cluster.toml",
             head.serial,
             cluster.serial()
         )));
@@ -185,7 +193,8 @@ fn into_running(
         NewChainKey { chain, public_key, first: Some(&first), tables: Some(&content.settings) };
     crate::cli::print(&match running.bring(&new, shard)? {
         Some(made) => format!(
-            "{}Now delete the files everywhere, and run `cosigner backup` on each cosigner.\n",
+            "{}Now delete all copies of the share files, and run `cosigner backup` on each \
+             cosigner.\n",
             show(&made)
         ),
         None => KEPT.to_owned(),
@@ -202,7 +211,8 @@ fn into_stopped(home: &Home, args: &Args, given: Option<Record>) -> Result<(), F
     // One member alone must not begin.
     if given.is_some() && first.as_ref().is_some_and(Record::awaits_begin) {
         return Err(Failure::usage(
-            "this key waits for `cosigner begin`, which takes the height: leave --state-height out",
+            "this key is staged, so leave out --state-height. Pass the height to `cosigner begin` \
+             instead",
         ));
     }
     let floor = given.map(Floor::Given).or(first.map(Floor::Begin)).unwrap_or(Floor::Unknown);
@@ -229,13 +239,14 @@ fn check_member(
     let path = path.display();
     if head.members != list.members_hash() {
         return Err(Failure::refused(format!(
-            "{path}: this is for another cluster: its members or their certificates are not those of this home"
+            "{path}: this file is for a different cluster. Its cosigners or their certificates do \
+             not match this home directory"
         )));
     }
     if head.member != me {
         return Err(Failure::refused(format!(
-            "{path}: this is the share of member {}, and this home is member {me}'s: take it to that member's machine, \
-             and cosigner-{me}.share here",
+            "{path}: this share belongs to cosigner {}, but this is cosigner {me}. Import \
+             cosigner-{me}.share here, and import this file on its own cosigner",
             head.member,
         )));
     }
@@ -263,10 +274,10 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
 fn report(home: &Home, head: &ShareHead, watermark: &str) -> String {
     let ShareHead { member, chain, .. } = head;
     format!(
-        "chain {chain} is added to this home, with the share of member {member}: {watermark}\n\
+        "Added chain {chain} with the share of cosigner {member}: {watermark}\n\
          Next:  cosigner config check --home {home}\n\
-         and then start the node. Delete the file when it has started.\n\
-         Members that lack the chain have to be stopped for their import, too, one after the other.\n",
+         Then start the cosigner, and delete the share file once it is running.\n\
+         If other cosigners do not have the chain yet, stop each in turn and import its share.\n",
         home = home.root().display()
     )
 }

@@ -16,7 +16,7 @@ const LONGEST: usize = 1024;
 /// Where the passphrase is.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct PassphraseArgs {
-    /// A file with the passphrase in one line, mode 0600; without it the terminal is asked
+    /// Read the passphrase from this file (one line, permissions 0600) instead of prompting for it
     #[arg(long, env = "COSIGNER_PASSPHRASE_FILE", value_name = "FILE")]
     passphrase_file: Option<PathBuf>,
 }
@@ -29,8 +29,8 @@ impl PassphraseArgs {
             None => {
                 let first = ask("Passphrase for the file: ")?;
                 check_passphrase(&first).map_err(Failure::usage)?;
-                if ask("The same again: ")? != first {
-                    return Err(Failure::usage("the two passphrases differ; nothing was written"));
+                if ask("Repeat the passphrase: ")? != first {
+                    return Err(Failure::usage("the passphrases differ. Nothing was written"));
                 }
                 first
             }
@@ -43,7 +43,7 @@ impl PassphraseArgs {
     pub(in crate::cli) fn recall(&self) -> Result<Zeroizing<String>, Failure> {
         match &self.passphrase_file {
             Some(path) => in_file(path),
-            None => ask("Passphrase of the file: "),
+            None => ask("Passphrase for the file: "),
         }
     }
 }
@@ -52,7 +52,8 @@ fn ask(prompt: &str) -> Result<Zeroizing<String>, Failure> {
     let typed = rpassword::prompt_password(prompt).map(Zeroizing::new);
     typed.map_err(|_| {
         Failure::usage(
-            "there is no terminal to ask for the passphrase on: give --passphrase-file FILE (or COSIGNER_PASSPHRASE_FILE)",
+            "cannot prompt for the passphrase without a terminal. Use `--passphrase-file FILE` or \
+             set COSIGNER_PASSPHRASE_FILE",
         )
     })
 }
@@ -64,7 +65,8 @@ fn in_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
     };
     let not_one = || {
         Failure::usage(format!(
-            "--passphrase-file {shown}: a passphrase is one line of UTF-8, of at most 1024 bytes"
+            "--passphrase-file {shown}: the passphrase must be one line of UTF-8, at most 1024 \
+             bytes long"
         ))
     };
     let file = File::open(path).map_err(failed)?;
@@ -73,7 +75,7 @@ fn in_file(path: &Path) -> Result<Zeroizing<String>, Failure> {
         && let Some(mode) = exposed(&file).map_err(failed)?
     {
         return Err(Failure::refused(format!(
-            "others on this machine may read {shown} (mode {mode:04o}); run: chmod 0600 {shown}"
+            "{shown} is accessible to other users (permissions {mode:04o}). Run: chmod 0600 {shown}"
         )));
     }
     // With its capacity from the start: growing would leave copies behind.
@@ -111,7 +113,7 @@ mod tests {
         for content in [b"two\nlines here".as_slice(), b"not utf-8 \xff", &[b'x'; 1025]] {
             let (_root, args) = args(content, 0o600);
             let refused = args.choose().unwrap_err().message;
-            assert!(refused.contains("is one line of UTF-8"), "{refused}");
+            assert!(refused.contains("must be one line of UTF-8"), "{refused}");
         }
         let (_root, args) = args(b"short\n", 0o600);
         let refused = args.choose().unwrap_err().message;

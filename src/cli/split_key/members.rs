@@ -23,7 +23,7 @@ pub(super) fn run(args: &Args, list: &Path) -> Result<String, Failure> {
     let present = read_cluster(list).map_err(|why| no_list(list, &why))?;
     let members: BTreeSet<MemberId> = present.members().keys().copied().collect();
     let n = members.len();
-    let threshold = threshold(args, n, &format!("in a cluster of {n} members"))?;
+    let threshold = threshold(args, n, &format!("in a cluster of {n} cosigners"))?;
     let names: Vec<String> = members.iter().map(|&id| name_of(id)).collect();
     check_absent(names.iter().map(|name| args.out.join(name)), "--out")?;
     let (key, seed) = read_key(args, &mut warnings)?;
@@ -74,14 +74,15 @@ fn ended(list: &Cluster, chain: &ChainId, key: &PublicKey) -> Option<String> {
     let keys = list.keys().iter().map(|(chain, listed)| (chain, &listed.public_key));
     let keys = ConsensusKeys::new(keys);
     let (over, why) = match keys.chain_of(key) {
-        Some(known) if known != chain => (known, format!("this key is that of chain {known}, too")),
+        Some(known) if known != chain => (known, format!("chain {known} already uses this key")),
         _ if list.keys().contains_key(chain) => {
-            (chain, format!("chain {chain} has another key or threshold in this list"))
+            (chain, format!("chain {chain} has a different key or threshold in this member list"))
         }
         _ => return None,
     };
     Some(format!(
-        "{why}: before it imports its file, each member takes [[chain]] and [[validator]]s of {over} out of its cosigner.toml"
+        "{why}. Before you import the share files, remove chain {over} from all cosigners with \
+         `cosigner chain remove --chain-id {over}`"
     ))
 }
 
@@ -89,15 +90,15 @@ fn ended(list: &Cluster, chain: &ChainId, key: &PublicKey) -> Option<String> {
 fn no_list(path: &Path, why: &ConfigError) -> Failure {
     let is_called_so = path.ends_with("cluster.toml");
     let found = match why {
-        _ if path.is_dir() => "a directory".to_owned(),
+        _ if path.is_dir() => "is a directory".to_owned(),
         ConfigError::Missing { .. } if !is_called_so => "not found".to_owned(),
         ConfigError::Text { line, message, .. } if !is_called_so => {
-            format!("not a list of members (line {line}: {message})")
+            format!("not a member list (line {line}: {message})")
         }
         _ => return Failure::usage(format!("--members: {why}")),
     };
     Failure::usage(format!(
-        "--members {}: {found}. Give cluster.toml, which is the same in the home of each member",
+        "--members {}: {found}. Pass the cluster.toml from any cosigner's home directory",
         path.display()
     ))
 }
@@ -114,40 +115,47 @@ fn report(args: &Args, list: &Cluster, key: &NewKey<'_>) -> String {
     }
     let since = match key.record.mark() {
         Some(_) => {
-            "since its state file was taken, delete these files and split again with the present one"
+            "anything above the state that you provided, delete these files and split the key \
+             again with its current state file"
         }
         None => {
-            "anything for this chain by now, delete these files and split again with its state file"
+            "anything for this chain, delete these files and split the key again with its state \
+             file"
         }
     };
     let validators = match args.chain.validators.as_slice() {
         [] => {
-            "\nThen add a [[validator]] to its cosigner.toml, see the comment at the end there, and reload."
+            "\nThen add a [[validator]] table to its cosigner.toml, as the comment at the end of \
+             that file shows, and run `cosigner reload`."
         }
         _ => "",
     };
     let (out, t, serial) = (args.out.display(), args.threshold, list.serial());
     let key_file = keep_key_file_step(&args.chain.chain_id).unwrap_or_else(|| {
-        "Keep one copy of the key file offline, and remove it from the validator and from here."
+        "Keep one copy of the key file offline. Delete it from the node and from this machine."
             .to_owned()
     });
     text.push_str(&next_steps(&[
         stop_step(key, format!(
-            "Stop the validator that has used this key, and keep it stopped until step 4: if it has \
-             signed {since}."
+            "Stop the node that has used this key, and keep it stopped until step 4. If it uses a \
+             remote signer, stop that signer permanently. If the validator has signed {since}."
         )),
         format!(
-            "Carry each file to its member's machine, and run there, while the nodes run:\n  \
+            "Copy each file to its cosigner's machine, and import it while the cosigners are \
+             running:\n  \
              cosigner share import --home /var/lib/cosigner cosigner-N.share{validators}"
         ),
         format!(
-            "This list of members is edition {serial}. Import it on every member before another chain \
-             is split."
+            "These files contain membership version {serial}. Import them on all cosigners before \
+             you split another key."
         ),
-        format!("{}Set priv_validator_laddr in the validator's config.toml, and start it.", begin_step(key)),
         format!(
-            "Delete {out}/cosigner-*.share everywhere: with the passphrase, {t} of them are the key. \
-             {key_file}"
+            "{}Set priv_validator_laddr in the node's config.toml, and start the node.",
+            begin_step(key)
+        ),
+        format!(
+            "Delete every copy of {out}/cosigner-*.share. With the passphrase, any {t} of them \
+             reveal the key. {key_file}"
         ),
     ]));
     text.push_str("Then run `cosigner backup` on each cosigner.\n");

@@ -16,7 +16,7 @@ pub(super) fn report(
 ) -> String {
     let signer = &written.1;
     let steps = if is_trial(new) {
-        let warning = "The key file must never be used to sign again, anywhere.";
+        let warning = "Never sign with the key file again, anywhere.";
         trial_steps(new, signer, "every share", warning)
     } else {
         steps(new, threshold, signer)
@@ -27,17 +27,16 @@ pub(super) fn report(
 pub(super) fn tolerance(threshold: Threshold) -> String {
     let (t, n) = (threshold.t(), threshold.n());
     let down = match n - t {
-        0 => "no cosigner may be down".to_owned(),
-        down => format!("{down} may be down"),
+        0 => "all cosigners must be online".to_owned(),
+        down => format!("tolerates {down} offline"),
     };
     // Two signing sets share at least 2t − n members; with f of them dishonest one is still honest.
     let dishonest = match (2 * t).saturating_sub(n).saturating_sub(1) {
-        0 => {
-            "stops theft of a share, crashes and software errors, but no cosigner may be dishonest"
-                .to_owned()
-        }
-        1 => "no double sign even if 1 is dishonest".to_owned(),
-        more => format!("no double sign even if {more} are dishonest"),
+        0 => "protects against a stolen share, crashes and bugs, but not against a malicious \
+              cosigner"
+            .to_owned(),
+        1 => "prevents double signing even if 1 cosigner is malicious".to_owned(),
+        more => format!("prevents double signing even if {more} cosigners are malicious"),
     };
     format!("{threshold}: {down}; {dishonest}")
 }
@@ -45,41 +44,44 @@ pub(super) fn tolerance(threshold: Threshold) -> String {
 fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String {
     let (first, out) = (new.out.join("cosigner-1"), new.out.display());
     let validators = match new.key.args.validators.as_slice() {
-        [] => "Then add a [[validator]] to the cosigner.toml of each, see the comment there.\n",
+        [] => "Add a [[validator]] table to each cosigner.toml (see the comment there).\n",
         _ => "",
     };
     let signed = match new.key.record.mark() {
-        Some(_) => "since its state file was taken",
-        None => "anything for this chain by now",
+        Some(_) => "anything above the state that you provided",
+        None => "anything for this chain",
     };
-    let stopped = if new.key.record.awaits_begin() { ", once that has stopped," } else { "" };
+    let stopped = if new.key.record.awaits_begin() { " once the node stops," } else { "" };
     let steps = next_steps(&[
         COMPARE.to_owned(),
         stop_step(
             &new.key,
             format!(
-                "Stop the validator, and keep it stopped until step 6. If it has signed {signed}, delete \
-             {out}/cosigner-* and split again with the present state file."
+                "Stop the node, and keep it stopped until step 6. If it uses a remote signer, stop \
+                 that signer permanently. If the validator has signed {signed}, delete \
+                 {out}/cosigner-* and split the key again with the current state file."
             ),
         ),
         format!(
-            "Copy each directory whole to its own machine, for example\n  \
-             scp -rp {} HOST:/var/lib/cosigner\n{validators}\
-             Then delete {out}/cosigner-* here: any {} of them together are the key.",
+            "Copy each complete home directory to its own machine, for example:\n  \
+             scp -rp {} HOST:/var/lib/cosigner\n\
+             {validators}Then delete {out}/cosigner-* from this machine. Any {} of them together \
+             reveal the key.",
             first.display(),
             threshold.t()
         ),
         keep_key_file_step(&new.key.args.chain_id).unwrap_or_else(|| {
             format!(
-                "Keep one copy of the key file offline, as the seed backup, and remove it from the validator{stopped} and \
-                 from here. It must never be used to sign again, anywhere."
+                "Keep one copy of the key file offline as the seed backup. Delete the file from \
+                 the node{stopped} and from this machine. Never sign with it again, anywhere."
             )
         }),
         on_each_machine("--home /var/lib/cosigner"),
-        listen_step(&new.key, signer, "the cosigners only"),
+        listen_step(&new.key, signer, "the cosigners"),
     ]);
     format!(
-        "{steps}Run `cosigner backup` for each home, and store the files apart. Never bring state/ back from a backup.\n\
-         Another chain for the same cosigners: cosigner split-key --members, see its --help.\n"
+        "{steps}Run `cosigner backup` for each home directory, and store the backups separately.\n\
+         Never copy state/ back from a backup.\n\
+         To add another chain to this cluster, see --members in `cosigner split-key --help`.\n"
     )
 }

@@ -1,30 +1,34 @@
 //! `state ceiling`.
 
 use super::remembered::check_votes_seen;
-use super::{
-    ASKS_NEXT, HANDED_OVER, check_meant, height, if_member, key_of, now, open_disk, refused, words,
-};
+use super::{ASKS_NEXT, check_meant, height, if_member, key_of, now, open_disk, refused, words};
 use crate::cli::Failure;
 use crate::cli::address::chain_id;
 use crate::home::{Home, take_state};
 use crate::types::{ChainId, Height};
 use crate::watermark::{Event, Record, Refusal, Stored, peek, transition};
 
-/// Set or remove the height above which nothing is signed
+/// Set or remove the ceiling (max height)
 ///
-/// To hand over to another signer without a gap: set the ceiling N here, and begin at N + 1 there. Requests above
-/// the ceiling are denied, repeated ones too. /readyz says `ceiling_reached` as soon as anything at height N was
-/// signed; that height is finished once the log says `denied` for N + 1. Restarts, `raise` and `import` do not
-/// change the ceiling.
+/// The cosigner denies every request above the ceiling, including repeated ones. To hand over to
+/// another signer without a gap, set the ceiling to N here and have the new signer start at N + 1.
+/// /readyz reports `ceiling_reached` after the first signature at height N, but that height is only
+/// finished when the log shows `denied` for N + 1. A restart, `state raise` and `state import` do
+/// not change the ceiling. For running cosigners, use `cosigner chain pause` and `cosigner resume`
+/// instead.
 ///
-/// Set the same ceiling on all cosigners of a cluster: those without one continue to sign above it if they
-/// are enough, and a leader with one denies for all. After a reboot, a cosigner adopts the lowest ceiling of the others.
-/// To remove or raise a ceiling, change it on all cosigners, and on at least a threshold of them before you start any.
-/// A ceiling that is left on one cosigner protects nothing, and can still come back to the others.
+/// Set the same ceiling on every cosigner of a cluster. Cosigners without a ceiling keep signing
+/// above it if they reach the threshold. A leader with a ceiling denies requests for the whole
+/// cluster. After a reboot, a cosigner adopts the lowest ceiling of its peers.
 ///
-/// Before you remove or raise it, stop for good every signer that was set up to begin above it, also one that has not
-/// signed yet: it would sign the same heights. If one has signed, run `cosigner state raise` on all cosigners, too,
-/// with a height that the chain has not reached.
+/// WARNING: before you remove or raise a ceiling, permanently stop every signer that was set up to
+/// start above it, even if it has not signed yet. Otherwise both would sign the same heights. If
+/// that signer has signed, also run `cosigner state raise` on every cosigner, with a height that
+/// the chain has not reached.
+///
+/// Remove or raise the ceiling on every cosigner, and on at least the threshold before you start
+/// any of them. A ceiling left on a single cosigner protects nothing, and can still spread back to
+/// the others.
 #[derive(Debug, clap::Args)]
 #[command(
     after_help = "\
@@ -32,14 +36,14 @@ Examples:
   cosigner state ceiling --home /var/lib/cosigner --chain-id cosmoshub-4 --height 21000000
   cosigner state ceiling --chain-id cosmoshub-4 --clear
 
-Stop the node first, and start it again afterwards.",
+Stop the cosigner first, and start it again afterwards.",
     group = clap::ArgGroup::new("what").required(true)
 )]
 pub(in crate::cli) struct Args {
-    /// The chain; may be left out if this home has only one
+    /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Nothing above this height is signed
+    /// Sign nothing above this height
     #[arg(long, value_name = "N", group = "what", value_parser = height)]
     height: Option<Height>,
     /// Remove the ceiling
@@ -56,7 +60,9 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let next = match transition(Some(&record), Event::SetCeiling(args.height), now()) {
         Err(Refusal::Inactive) => {
             return Err(Failure::refused(format!(
-                "chain {chain}: {HANDED_OVER}. A ceiling says nothing of that: nothing was changed"
+                "chain {chain}: the key is staged, suspended or handed over, and changing the \
+                 ceiling does not activate it. Run `cosigner state show` to see how to activate \
+                 the key. Nothing was changed"
             )));
         }
         next => next?,
@@ -82,32 +88,37 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let signed = record.hrs().map(|hrs| hrs.height);
     if args.height.is_some_and(|ceiling| signed > Some(ceiling)) {
         text.push_str(
-            "WARNING: the watermark is above it, so this cosigner signs nothing at all any more. The next signer must not begin \
-             right above this ceiling: it would sign again what was signed since. Give it a height that the chain has not reached.\n",
+            "WARNING: the watermark is already above this ceiling, so this cosigner will sign \
+             nothing for this chain. Do NOT start the new signer just above the ceiling, because \
+             it could double-sign heights that are already signed. Give it a height that the chain \
+             has not reached.\n",
         );
     }
     if !record.state().is_active() {
         text.push_str(
-            "The key is still inactive. `cosigner state show` says how to activate it.\n",
+            "The key is still inactive. Run `cosigner state show` to see how to activate it.\n",
         );
     }
     text.push_str(if_member(&taken, ASKS_NEXT));
     if is_lifted {
         text.push_str(
-            "WARNING: a signer that was set up to begin above the former ceiling would sign the same heights. Stop it for good before \
-             this cosigner starts, also if it has not signed yet. If it has signed, run `cosigner state raise`, too, with a height that \
-             the chain has not reached.\n",
+            "WARNING: any signer that was set up to start above the previous ceiling would now \
+             sign the same heights, which is a DOUBLE SIGN. Stop it permanently before you start \
+             this cosigner, even if it has not signed yet. If it has signed, also run `cosigner \
+             state raise --height H` with a height that the chain has not reached.\n",
         );
     }
     text.push_str(if_member(
         &taken,
         match is_lifted {
             true => {
-                "Run this on all cosigners of this cluster. Change at least a threshold of them before you start any of them, or the \
-                 others bring the lower ceiling back.\n"
+                "Run this command on every cosigner of the cluster. Change at least the threshold \
+                 number of cosigners before you start any of them, or the others will restore the \
+                 lower ceiling.\n"
             }
             false => {
-                "Give all cosigners of this cluster the same ceiling: those that differ sign on without this one.\n"
+                "Set the same ceiling on every cosigner of the cluster. Cosigners with a higher \
+                 ceiling, or none, can keep signing without this cosigner.\n"
             }
         },
     ));

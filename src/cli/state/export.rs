@@ -18,37 +18,40 @@ use crate::watermark::{
     Event, Mark, Record, Refusal, Stored, is_floor, peek, to_cometbft_state, transition,
 };
 
-/// Write the watermark as CometBFT's `priv_validator_state.json`
+/// Export the watermark as CometBFT's `priv_validator_state.json`
 ///
-/// To return to a validator that signs by itself, or to another program that reads this file. The
-/// sign bytes of the last signature are written only together with the signature, if this cosigner has it;
-/// standard error says what that means.
+/// Use the file to go back to a node that signs locally, or to migrate to another signer that reads
+/// this format. It includes the last sign bytes only if this cosigner also has their signature.
+/// Read the notes on standard error. For running cosigners, use `cosigner chain export` instead.
 ///
-/// A cosigner of a cluster may have been away while the others signed: export from all of them, and
-/// use the file with the highest height, round and step.
+/// In a cluster, export from every cosigner and use the file with the highest height, round and
+/// step. A single cosigner may have been offline while the others signed.
 ///
-/// The chain then counts as handed over: this cosigner signs nothing for it until `state raise` or `state import` tells
-/// what was signed since. To go on after all, stop for good every signer that was given the file, and import it.
+/// The export marks the chain as handed over, and this cosigner stops signing for it. To take the
+/// chain back, permanently stop every signer that received the file. Then record what was signed
+/// since with `cosigner state import` or `cosigner state raise`. If nothing was, import the
+/// exported file.
 ///
-/// A disk that was restored or copied has forgotten signatures. So this refuses if nothing proves that the disk of this
-/// cosigner is current, as after a reboot: start it once, so that it asks the others. Then stop all, and export from each
-/// again: files from before that start do not count. If the others are gone, do without the file: give the next signer a
-/// height that the chain has not reached (`--state-height`).
+/// A restored or copied disk is missing signatures, so the export is refused unless the disk is
+/// proven to be current. After a reboot, for example, start the cosigner once so that it runs state
+/// recovery. Then stop all cosigners and export from each again. Discard the files exported before
+/// that start. If the other cosigners are lost, skip the export and give the new signer a height
+/// that the chain has not reached (`--state-height`).
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
   cosigner state export --home /var/lib/cosigner --chain-id cosmoshub-4 --out priv_validator_state.json
 
-Stop all cosigners first, and keep them stopped. A node that had a remote signer has created a state file with
-height 0: replace it with this one before you put the key file back.")]
+Stop all cosigners first, and keep them stopped. A node that used a remote signer has a state file
+at height 0. Replace it with the exported file BEFORE you put the key file back.")]
 pub(in crate::cli) struct Args {
-    /// The chain; may be left out if this home has only one
+    /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Write to this new file (mode 0600), not to standard output
+    /// Write to this new file (permissions 0600) instead of standard output
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
-    /// Nothing proves that this disk is current, but it was never restored, copied or put back
+    /// Export from an unverified disk. Use only if it was never restored, copied or rolled back
     #[arg(long)]
     disk_is_never_restored: bool,
 }
@@ -97,8 +100,9 @@ pub(in crate::cli) fn hand_over(
     let next = match transition(Some(&stored.record), Event::HandOver, now()) {
         Err(Refusal::Staged) => {
             return Err(Failure::refused(format!(
-                "chain {chain}: this key waits for `cosigner begin`, so this cosigner does not know what it has signed. Take the state of \
-                 the signer that was used last. If other cosigners have begun, export from those"
+                "chain {chain}: the key is still staged, so this cosigner does not know what it \
+                 has signed. Use the state of the signer that was used last. If the key is active \
+                 on other cosigners, export from them"
             )));
         }
         next => next?,
@@ -127,21 +131,19 @@ pub(in crate::cli) fn open_current<'t>(
 
     let why = match disk.verdict() {
         verdict if verdict.proves(chain) => return Ok(disk),
-        Verdict::RolledBack(why) => format!("this disk has gone back in time: {why}"),
-        Verdict::Lost => {
-            "this state was made from nothing, and has not heard yet what was signed".to_owned()
-        }
+        Verdict::RolledBack(why) => format!("this disk was rolled back: {why}"),
+        Verdict::Lost => "this cosigner's state was lost and has not been recovered yet".to_owned(),
         _ if is_never_restored => return Ok(disk),
         _ if is_standalone => return Err(unseen(chain)),
-        _ => {
-            "nothing proves that this disk is current: if it was restored or copied, it has forgotten signatures".to_owned()
-        }
+        _ => "this disk is unverified and may have been restored or copied".to_owned(),
     };
     Err(Failure::refused(format!(
-        "chain {chain}: {why}, and the next signer would sign them again. Start this cosigner with the others until `cosigner \
-         status` shows it as ready. Then stop ALL of them, and export from each again: files from before that start do not count. If \
-         the others are gone, do without this file: give the next signer --state-height with a height that the chain has not reached. \
-         Only if this disk was never restored, copied or put back: --disk-is-never-restored"
+        "chain {chain}: {why}. A stale export can make the new signer double-sign. Run this \
+         cosigner together with its peers until `cosigner status` shows it as ready. Then stop ALL \
+         cosigners, export from each again, and discard the earlier exports. If the other \
+         cosigners are lost, skip the export and give the new signer a height that the chain has \
+         not reached (--state-height). Only if the disk is merely unverified and was never \
+         restored, copied or rolled back, add --disk-is-never-restored"
     )))
 }
 
@@ -154,7 +156,8 @@ fn check_holder(home: &Home, taken: &TakenState, chain: &ChainId) -> Result<(), 
         Some((listed, me)) if !listed.verifying_shares.contains_key(&me) => {
             let holders = name_members(listed.verifying_shares.keys());
             Err(Failure::refused(format!(
-                "chain {chain}: this cosigner has no share of the key, and does not learn what is signed: export from {holders}"
+                "chain {chain}: this cosigner has no share of the key, so it does not know what \
+                 was signed. Export from {holders}"
             )))
         }
         _ => Ok(()),
@@ -171,7 +174,8 @@ fn check_generation(home: &Home, chain: &ChainId) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "chain {chain}: other cosigners have later shares of the key, and this one does not learn what is signed with them: export from those"
+        "chain {chain}: other cosigners have a newer share generation, and this cosigner does not \
+         know what they signed with it. Export from those cosigners"
     )))
 }
 
@@ -188,18 +192,21 @@ fn check_settled(home: &Home, chain: &ChainId) -> Result<(), Failure> {
         return Ok(());
     }
     Err(Failure::refused(format!(
-        "chain {chain}: the change of its holders has not ended, and this cosigner may not know what those before have signed. Start \
-         it, run `cosigner reshare` again as before, and export then. If the others are gone, do without this file: give the next \
-         signer --state-height with a height that the chain has not reached"
+        "chain {chain}: a change of the key's share holders is unfinished, so this cosigner may \
+         not know what the previous holders signed. Start this cosigner and finish the change \
+         before you export. If you began the change with `cosigner reshare`, repeat that command. \
+         If the other cosigners are lost, skip the export and give the new signer a height that \
+         the chain has not reached (--state-height)"
     )))
 }
 
 /// A node alone that has not started since its machine did: nothing has seen its disk.
 fn unseen(chain: &ChainId) -> Failure {
     Failure::refused(format!(
-        "chain {chain}: nothing on this machine has seen this disk since the machine started. If it was restored or copied, it has \
-         forgotten signatures, and the next signer would sign them again: do without this file, and give the next signer \
-         --state-height with a height that the chain has not reached. Only if this disk was never restored, copied or put back: \
+        "chain {chain}: this disk has not been verified since the machine booted. If it was \
+         restored or copied, it is missing signatures and the new signer could double-sign. Skip \
+         the export and give the new signer a height that the chain has not reached \
+         (--state-height). Only if this disk was never restored, copied or rolled back, add \
          --disk-is-never-restored"
     ))
 }
@@ -209,7 +216,7 @@ fn replicated(taken: &TakenState, chain: &ChainId, key: &PublicKey) -> Vec<Settl
     let Some(state) = &taken.state else { return Vec::new() };
     settled_in(state, chain, &key.id()).unwrap_or_else(|error| {
         crate::cli::note(format_args!(
-            "cosigner: the replicated signatures cannot be read, so none is used: {error}"
+            "cosigner: cannot read the replicated signatures, continuing without them: {error}"
         ));
         Vec::new()
     })
@@ -254,10 +261,11 @@ fn unwritten(path: &Path, why: &io::Error) -> Failure {
     let path = path.display();
     if why.kind() == io::ErrorKind::AlreadyExists {
         return Failure::refused(format!(
-            "--out {path}: exists already, and a state file is never overwritten; give another name"
+            "--out {path}: the file already exists, and a state file is never overwritten. Choose \
+             another name"
         ));
     }
-    Failure::failed(format!("--out {path}: cannot be written: {why}"))
+    Failure::failed(format!("--out {path}: cannot write the file: {why}"))
 }
 
 /// The cosigners that sign for a chain, as far as this one knows.
@@ -285,8 +293,9 @@ fn members(home: &Home, chain: &ChainId) -> Result<Option<Signers>, Failure> {
 pub(in crate::cli) const fn signed_elsewhere(record: &Record) -> &'static str {
     match record.ceiling() {
         Some(_) => {
-            "WARNING: it was handed over before this, or has a ceiling. If another signer has signed since, do not go on from here, but \
-             from the state of that signer, or from a height that the chain has not reached.\n"
+            "WARNING: this chain was already handed over, or has a ceiling. If another signer has \
+             signed since, do NOT use this export. Use that signer's state, or a height that the \
+             chain has not reached.\n"
         }
         None => "",
     }
@@ -304,18 +313,21 @@ fn notes(
     text.push_str(signed_elsewhere(record));
     if hrs > record.hrs() {
         text.push_str(
-            "That is a signature of this key that the other cosigners have replicated; this one's own watermark is lower.\n",
+            "The export uses a signature replicated from the other cosigners, because this \
+             cosigner's own watermark is lower.\n",
         );
     }
     text.push_str(match (hrs, is_signed) {
-        (None, _) => "The key has never signed: the file is that of a new validator.\n",
-        (Some(_), true) => "With the last signature and its sign bytes.\n",
+        (None, _) => "The key has never signed, so the file is the same as for a new validator.\n",
+        (Some(_), true) => "The file includes the last signature and its sign bytes.\n",
         (Some(hrs), false) if is_floor(hrs) => {
-            "Round 2147483647 and step 3 make CometBFT refuse everything at or below this height; it goes on above.\n"
+            "Round 2147483647 and step 3 make CometBFT refuse everything at or below this height. \
+             It signs again from the next height.\n"
         }
         (Some(_), false) => {
-            "Without sign bytes, because the signature over them is not here: CometBFT never signs exactly this step \
-             again (\"no SignBytes found\"), and goes on from the next one.\n"
+            "The file has no sign bytes, because this cosigner does not have their signature. \
+             CometBFT will refuse to sign this exact step again (\"no SignBytes found\") and \
+             continue from the next step.\n"
         }
     });
     if let Some(Signers { threshold, members, may_have_changed }) = cluster {
@@ -326,20 +338,24 @@ fn notes(
             false => Threshold::in_every_set(n.into()),
         };
         let from = match may_have_changed {
-            true => "from every member of the list, since its holders may have changed".to_owned(),
+            true => "from every cosigner in the member list, because the share holders may have \
+                     changed"
+                .to_owned(),
             false => {
-                format!("from all of them, from at least {enough} of {}", name_members(&members))
+                format!("from every cosigner (at least {enough} of {})", name_members(&members))
             }
         };
         text.push_str(&format!(
-            "{t} of {n} cosigners sign without the others, so this one may not know the last signature: export {from}, and take the \
-             file with the highest height, round and step. If two exports name other members, export from all that either names. Those \
-             from which you do not export must never start again.\n"
+            "Any {t} of {n} cosigners can sign, so this cosigner may not have the last signature. \
+             Export {from}. Use the file with the highest height, round and step. If the exports \
+             list different cosigners, export from every cosigner that any of them lists. A \
+             cosigner that you do not export from must NEVER start again.\n"
         ));
     }
     text.push_str(
-        "From now on this cosigner must stay stopped: whatever goes on from this file does not know what it signs later. For this \
-         chain it signs nothing any more, until `cosigner state raise` or `cosigner state import` says what was signed since.\n",
+        "Keep this cosigner stopped. The new signer will not know about anything signed after this \
+         export. The chain is now handed over, so this cosigner signs nothing for it until you \
+         take it back with `cosigner begin`, `cosigner state import` or `cosigner state raise`.\n",
     );
     text
 }

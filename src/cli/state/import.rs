@@ -22,47 +22,51 @@ use crate::watermark::{
 };
 
 /// How to do without a file that is refused.
-const OTHERWISE: &str = "`cosigner state raise --height H` does without the file (`cosigner state init --height H` in a home without \
-     a watermark): give a height that the chain has not reached, some blocks above its latest one";
+const OTHERWISE: &str = "To continue without the file, run `cosigner state raise --height H` \
+     (`cosigner state init --height H` if there is no watermark). Use a height that the chain has \
+     not reached, a few blocks above its latest block";
 
 /// No state file of any program is longer.
 const LONGEST_FILE_BYTES: usize = 65_536;
 
-/// Take over the watermark from the state files of another program
+/// Import the watermark from another signer's state files
 ///
-/// This is for a stopped node; a running one whose key waits takes them by `cosigner begin`.
-/// Of several files the highest counts; for Horcrux give the files of all its cosigners. The watermark
-/// only goes up: files that are lower than the watermark of this home are refused. A home without a watermark
-/// for the chain gets one. If files have different sign bytes for the same height, round and step,
-/// or none, nothing is signed at that step again.
+/// Use this command on a stopped cosigner. To activate a staged key on a running cosigner, use
+/// `cosigner begin` instead.
 ///
-/// Sign bytes of another chain, and signatures of another key, are refused. A file without them, as that of tmkms, is refused only if
-/// its path names another chain.
+/// If you pass several files, the highest state is used. For Horcrux, pass the files of all its
+/// cosigners. The watermark only goes up, so a state below the current watermark is refused. A
+/// missing watermark is created. If the files have no sign bytes, or different sign bytes for the
+/// same height, round and step, that step is never signed again.
+///
+/// A file with sign bytes for another chain or a signature from another key is refused. A file with
+/// neither, such as a tmkms state file, is refused only if its path names another chain.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Files:
-  cometbft   data/priv_validator_state.json, also what `cosigner state export` writes
-  horcrux    state/CHAIN_priv_validator_state.json and state/CHAIN_share_sign_state.json, of all cosigners
+  cometbft   data/priv_validator_state.json, or the output of `cosigner state export`
+  horcrux    state/CHAIN_priv_validator_state.json and state/CHAIN_share_sign_state.json,
+             from every Horcrux cosigner
   tmkms      CHAIN_priv_validator_state.json (chain.state_file)
-  cometkms   priv/priv_validator_state.json, of all nodes
+  cometkms   priv/priv_validator_state.json, from every CometKMS instance
   kms        state/CHAIN.json (chains[].state_file)
-  gno        secrets/priv_validator_state.json of gnoland
+  gno        secrets/priv_validator_state.json, from gnoland
 
 Examples:
   cosigner state import --from cometbft --home /var/lib/cosigner ~/.gaia/data/priv_validator_state.json
   cosigner state import --from tmkms /opt/tmkms/state/cosmoshub-4-consensus.json
   cosigner state import --from horcrux --chain-id cosmoshub-4 cosigner-*/state/cosmoshub-4_*_state.json
 
-Stop the other program for good first, then copy its files. Stop this node, too. Import the same files
-into every cosigner of a cluster. Step by step for each program: docs/migrate.md")]
+Permanently stop the old signer BEFORE you copy its files. Stop this cosigner too. In a cluster,
+import the same files into every cosigner. See docs/migrate.md for the steps for each signer.")]
 pub(in crate::cli) struct Args {
-    /// The chain; may be left out if this home has only one
+    /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// The program that wrote the files
+    /// Name the signer that wrote the files
     #[arg(long, value_name = "PROGRAM")]
     from: Program,
-    /// Its state files
+    /// Read the old signer's state from these files
     #[arg(value_name = "FILE", required = true)]
     files: Vec<PathBuf>,
 }
@@ -106,10 +110,10 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     }
     let outcome = import(home, &taken, chain, key, highest(marks))?;
     let _ = writeln!(text, "chain {chain}: {outcome}");
-    text.push_str("The program that wrote these files must never sign with this key again.\n");
+    text.push_str("The signer that wrote these files must never sign with this key again.\n");
     text.push_str(if_member(
         &taken,
-        "Import the same files into the other cosigners of this cluster, too.\n",
+        "Import the same files into every other cosigner of the cluster.\n",
     ));
     crate::cli::print(&text)
 }
@@ -128,15 +132,16 @@ pub(in crate::cli) fn read_state_file(
     let from_input =
         || io::read_to_string(io::stdin().take(LONGEST_FILE_BYTES as u64 + 1)).map(Zeroizing::new);
     let json = if path == Path::new("-") { from_input() } else { read_text(path) };
-    let json = json.map_err(|why| Failure::usage(format!("{shown}: cannot be read: {why}")))?;
+    let json = json.map_err(|why| Failure::usage(format!("cannot read {shown}: {why}")))?;
     if json.len() > LONGEST_FILE_BYTES {
         return Err(Failure::usage(format!(
-            "{shown}: longer than {LONGEST_FILE_BYTES} bytes, so it is not a state file"
+            "{shown}: not a state file (larger than {LONGEST_FILE_BYTES} bytes)"
         )));
     }
     if json.trim().is_empty() {
         return Err(Failure::usage(format!(
-            "{shown}: the state is empty. Check the file, or the command that was to print it"
+            "{shown}: the state is empty. Check the file, or the command that should have printed \
+             it"
         )));
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
@@ -174,17 +179,18 @@ fn import(
     let next = match transition(Some(&recorded), Event::Import(found.as_ref()), now()) {
         Err(Refusal::NotHigher(hrs)) => {
             return Err(Failure::refused(format!(
-                "chain {chain}: this home has: {}; the files say: {}. That is lower, and the watermark never goes down: \
-                 nothing is imported",
+                "chain {chain}: this cosigner ({}) is ahead of the state files ({}). A watermark \
+                 is never lowered. Nothing was imported",
                 words(Some(hrs)),
                 words(at)
             )));
         }
         Err(Refusal::NeverSigned) => {
             return Err(Failure::refused(format!(
-                "chain {chain}: {HANDED_OVER}. The files say that this key has never signed; a node that had a remote signer makes such a \
-                 file, too. Give the file of the signer that was used last, or run `cosigner state raise` with a height that the chain \
-                 has not reached. Nothing was changed"
+                "chain {chain}: {HANDED_OVER}. The files say that this key has never signed, but a \
+                 node that used a remote signer also writes such a file. Use the state file of the \
+                 signer that was used last, or run `cosigner state raise --height H` with a height \
+                 that the chain has not reached. Nothing was changed"
             )));
         }
         next => next?,
@@ -201,9 +207,12 @@ fn import(
 
     if next.record().mark() == recorded.mark() {
         return Ok(format!(
-            "{nothing}; this cosigner goes on above it{}. By this file nobody has signed since it was handed over. If another signer \
-             has: do not start this cosigner, and import the file of that signer. One that was set up to take over must be stopped for \
-             good, also if it has not signed yet",
+            "{nothing}\n\
+             This cosigner will sign again above this watermark. According to the files, nothing \
+             was signed since the handover.\n\
+             WARNING: if another signer has signed since, do NOT start this cosigner. Import that \
+             signer's state file first. Permanently stop any signer that was set up to take over, \
+             even if it has not signed yet.{}",
             asks_next(taken)
         ));
     }
@@ -222,22 +231,24 @@ fn create(
 ) -> Result<String, Failure> {
     let Some(mark) = found else {
         return Err(Failure::refused(format!(
-            "chain {chain}: the files say that this key has never signed; if that is really so, run \
-             `cosigner state init --never-signed`. If it has signed, they were reset: find the real ones"
+            "chain {chain}: the files say that this key has never signed. If the key has signed, \
+             these files were reset and you must find the real ones. If it really has never \
+             signed, run `cosigner state init --never-signed`"
         )));
     };
     if let Some(later) = last_replicated(taken, chain, key).filter(|it| mark.hrs() < *it) {
         return Err(Failure::refused(format!(
-            "chain {chain}: the files end at {}, and this disk has a signature of the key at {later}. Start this cosigner: the \
-             others tell it what it has signed. If they are gone, run `cosigner state init --height H`, with a height that the \
-             chain has not reached. Nothing was changed",
+            "chain {chain}: the files end at {}, but this disk has a later signature from the key, \
+             at {later}. Start this cosigner so that it recovers its watermark from its peers. If \
+             the other cosigners are lost, run `cosigner state init --height H` with a height that \
+             the chain has not reached. Nothing was changed",
             mark.hrs()
         )));
     }
     check_written(home, taken, (chain, &key.id()), Some(mark.hrs()))?;
     let record = Record::moved_in(mark, now());
     open_disk(home, taken)?.create(chain, &key.id(), &record)?;
-    Ok(format!("began with {}{}", described(record.mark()), asks_next(taken)))
+    Ok(format!("created {}{}", described(record.mark()), asks_next(taken)))
 }
 
 fn asks_next(taken: &TakenState) -> String {

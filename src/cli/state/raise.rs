@@ -16,27 +16,28 @@ use crate::watermark::{
     peek, transition,
 };
 
-/// Raise the watermark, so that nothing at or below a height is signed; repairs a damaged one
+/// Raise the watermark to a height, or repair a damaged watermark
 ///
-/// The watermark only goes up: a height that is not above it is refused, and a raise cannot be
-/// undone. A damaged watermark does not say what was signed last, so give a height that the
-/// chain has not reached. The cosigner signs again as soon as the chain is above H.
+/// The cosigner signs nothing at or below H, and signs again as soon as the chain passes H. This
+/// cannot be undone. The watermark only goes up, so H must be above it. A damaged watermark does
+/// not show what was signed last, so repair it with a height that the chain has not reached.
 ///
-/// Raise all cosigners of a cluster to the same height. One that stays lower continues to sign below H, and the
-/// others do not sign with it until the chain is above H.
+/// Raise every cosigner of a cluster to the same height. A cosigner left at a lower height keeps
+/// signing below H, and the others do not sign with it until the chain passes H.
 ///
-/// This takes back a chain that was handed over to another signer: stop that one for good first. On a terminal it asks.
+/// WARNING: this command also takes back a chain that was handed over to another signer.
+/// Permanently stop that signer first. The command asks for confirmation only on a terminal.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner state raise --home /var/lib/cosigner --chain-id cosmoshub-4 --height 21000000
 
-Stop the node first. `cosigner state show` prints its watermark.")]
+Stop the cosigner first. `cosigner state show` prints its watermark.")]
 pub(in crate::cli) struct Args {
-    /// The chain; may be left out if this home has only one
+    /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Nothing at or below this height is signed, in any round
+    /// Sign nothing at or below this height, in any round
     #[arg(long, value_name = "H", value_parser = height)]
     height: Height,
 }
@@ -52,8 +53,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let next = match transition(before.record.as_ref(), Event::Raise(height, file), now()) {
         Err(Refusal::NotHigher(recorded)) => {
             return Err(Failure::refused(format!(
-                "chain {chain}: {}; --height {height} would not raise it, and it never goes down. \
-                 Give a height that the chain has not reached yet",
+                "chain {chain}: {}. --height {height} would not raise the watermark, and a \
+                 watermark is never lowered. Use a height that the chain has not reached",
                 words(Some(recorded))
             )));
         }
@@ -70,12 +71,20 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         check_votes_seen(home, &taken, (chain, &key), next.record().hrs())?;
     }
     if takes_back && io::stdin().is_terminal() {
-        let what = "was handed over to another signer, and this takes it back. If that one has stopped for good";
-        confirm(format_args!("Chain {chain} {what}, type the chain id: "), chain.as_str())?;
+        let what = "is not active here (handed over, staged or suspended), and this command \
+             activates it.\n\
+             If both signers run, the validator can DOUBLE SIGN";
+        confirm(
+            format_args!(
+                "Chain {chain} {what}.\n\
+                 Is the other signer permanently stopped? Type the chain ID to confirm: "
+            ),
+            chain.as_str(),
+        )?;
     }
     disk.raise(chain, &key, &next)?;
 
-    let signs = format!("It signs again once the chain is above {height}.");
+    let signs = format!("This cosigner signs again once the chain passes height {height}.");
     let outcome = match (stays_handed_over, takes_back) {
         (true, _) => STAYS_HANDED_OVER.to_owned(),
         (_, true) => format!("{TAKEN_BACK}\n{signs}"),
@@ -87,21 +96,23 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let others = match taken.state {
         None => format!("\n{SET_CEILING_AGAIN}"),
         Some(_) if stays_handed_over => {
-            format!(" Leave the other cosigners as they are.\n{ASKS_NEXT}")
+            format!(" Do not change the other cosigners.\n{ASKS_NEXT}")
         }
         Some(_) => {
-            format!(" Raise the other cosigners of this cluster to {height}, too.\n{ASKS_NEXT}")
+            format!(" Also raise the other cosigners to height {height}.\n{ASKS_NEXT}")
         }
     };
     crate::cli::print(&format!(
-        "chain {chain}: this cosigner signs nothing at or below height {height} any more, in any round\n\
-         before: {}\n{outcome}{others}",
+        "chain {chain}: this cosigner will sign nothing at or below height {height}, in any round\n\
+         before: {}\n\
+         {outcome}{others}",
         before.words
     ))
 }
 
-const STAYS_HANDED_OVER: &str = "The watermark is raised, but the chain was handed over to another signer, and stays so. To take it \
-     back, stop that signer for good, and run this again, with a height that the chain has not reached by then.";
+const STAYS_HANDED_OVER: &str = "The watermark was raised, but the key is still not active, because \
+     another signer may have it. To activate it, stop that signer permanently. Then run this \
+     command again with a height that the chain has not reached by then.";
 
 /// Also of a chain that is not in the settings any more, if this home still has its watermark: state recovery may
 /// wait for it.
@@ -146,12 +157,13 @@ fn look(home: &Home, chain: &ChainId, key: &KeyId, height: Height) -> Result<Bef
     let words = match fault {
         Fault::OneSlotDamaged { hrs: Some(readable), .. } if height <= readable.height => {
             return Err(Failure::refused(format!(
-                "chain {chain}: the watermark is damaged, and what can be read of it, {readable}, is older than what is lost: \
-                 --height {height} is not above it; give a height that the chain has not reached yet"
+                "chain {chain}: the watermark is damaged. Its readable part, {readable}, is older \
+                 than the lost part, and --height {height} is not above it. Use a height that the \
+                 chain has not reached"
             )));
         }
         Fault::OneSlotDamaged { hrs, .. } => {
-            format!("damaged; what could be read of it: {}", words(hrs))
+            format!("damaged (readable part: {})", words(hrs))
         }
         _ => "damaged".to_owned(),
     };

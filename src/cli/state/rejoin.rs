@@ -7,15 +7,18 @@ use crate::home::{Home, identity_of};
 
 const WORD: &str = "rejoin";
 
-/// Create a new state for a cosigner whose state/ is lost; the other cosigners restore its content
+/// Recreate a lost state/ directory and recover its contents from the other cosigners
 ///
-/// For a lost disk or a replaced machine: put cosigner.toml, cluster.toml and the backup of
-/// keys/ into a home without state/, run this command, and start the node. It asks the others what this cosigner has
-/// signed, and takes the highest watermark that they know. It signs nothing until enough of them have answered;
-/// `/readyz` names those that are missing.
+/// The home directory must contain cosigner.toml, cluster.toml and keys/, but no state/. Run this
+/// command, then start the cosigner. It asks its peers what it has signed and adopts the highest
+/// watermark. It signs nothing until enough peers have answered. `/readyz` lists the missing ones.
 ///
-/// Stop the old machine for good first. Never do this while the state of another cosigner is lost, too: the
-/// others may then not know all that was signed, and the start is blocked or could sign something again.
+/// If the whole disk or machine is lost, use `cosigner restore` instead. If your backup consists of
+/// single files, copy them into the home directory and run this command.
+///
+/// WARNING: permanently stop the old machine first. Never run this command while another cosigner's
+/// state is also lost. The remaining cosigners may not know everything that was signed, so this
+/// cosigner could be blocked or could double-sign.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
@@ -26,27 +29,33 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
     let path = home.state();
     if path.exists() {
         return Err(Failure::refused(format!(
-            "{}: there is a state already. If it is whole and this cosigner's own, start the cosigner: it asks the others \
-             by itself. If it cannot be used, move it out of the home first, and never bring it back",
+            "{}: the state already exists. If it is intact and belongs to this cosigner, just \
+             start the cosigner, which runs state recovery automatically. If it is unusable, move \
+             it out of the home directory, never put it back, and run this command again",
             path.display()
         )));
     }
     let Some((me, certificate)) = identity_of(home)? else {
         return Err(Failure::refused(
-            "this node signs alone: no other cosigner knows what it has signed. Make a new home with `cosigner init`, and for \
-             --state-height take a height that the chain has not reached",
+            "this is a standalone signer, so no other cosigner knows what it has signed. Create a \
+             new home directory with `cosigner restore` or `cosigner init`, and set --state-height \
+             to a height that the chain has not reached",
         ));
     };
     confirm(
         format_args!(
-            "Member {me} gets a new, empty state. The other cosigners will tell it at its start what it has signed.\n\
-         The old machine and every copy of this home must be stopped for good, and no other cosigner's state may be lost or older.\n\
-         Type {WORD} to go on: "
+            "Cosigner {me} will get an empty state and recover its watermarks from its peers when \
+             it starts.\n\
+             This can cause a DOUBLE SIGN unless both of these are true:\n  - The old machine and \
+             every copy of this home directory are permanently stopped.\n  - No other cosigner's \
+             state is lost or rolled back.\n\
+             Are both true? Type {WORD} to confirm: "
         ),
         WORD,
     )?;
     write_empty_state(home, me, certificate, now())?;
     crate::cli::print(&format!(
-        "Member {me} has a new state. Start it: it signs when enough of the others have answered.\n"
+        "Cosigner {me} has a new state. Start it now. It signs once enough other cosigners have \
+         answered.\n"
     ))
 }

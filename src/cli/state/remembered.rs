@@ -16,7 +16,7 @@ pub(super) fn check_written(
 ) -> Result<(), Failure> {
     match history_of(home, chain, key)?.written_above(chain, new) {
         Some(Event { height, round, step, .. }) if taken.state.is_none() => {
-            Err(refusal(home, chain, &format!("it has signed at {height}/{round}/{step}")))
+            Err(refusal(home, chain, &format!("the key signed at {height}/{round}/{step}")))
         }
         _ => Ok(()),
     }
@@ -33,7 +33,7 @@ pub(super) fn check_votes_seen(
     let replicated = taken.keys.get(chain).and_then(|key| last_replicated(taken, chain, key));
     match history_of(home, chain, key)?.blocks(chain).vote_after(last.max(replicated)) {
         Some(height) => {
-            Err(refusal(home, chain, &format!("block {height} has a vote of this validator")))
+            Err(refusal(home, chain, &format!("block {height} has a vote from this validator")))
         }
         None => Ok(()),
     }
@@ -41,9 +41,11 @@ pub(super) fn check_votes_seen(
 
 fn refusal(home: &Home, chain: &ChainId, what: &str) -> Failure {
     Failure::refused(format!(
-        "chain {chain}: this node remembers that {what}, and more may have been signed. Stop every other signer of the key for good, and \
-         give `cosigner state raise` (`state init`, if there is no watermark) a height that the chain has not reached. Only for a test \
-         network that starts again from its first block, remove {}/history-* instead. Nothing was changed",
+        "chain {chain}: this cosigner's history shows that {what}, and more may have been signed \
+         since. Permanently stop every other signer of the key. Then run `cosigner state raise \
+         --height H` with a height that the chain has not reached (`cosigner state init --height \
+         H` if there is no watermark). Only if this is a test network that is restarting from its \
+         first block, delete {}/history-* instead. Nothing was changed",
         home.state().display()
     ))
 }

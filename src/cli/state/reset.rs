@@ -8,29 +8,32 @@ use crate::raft::forget_in;
 use crate::types::ChainId;
 use crate::watermark::{Event, Refusal, peek, transition};
 
-/// Forget what was signed, for a test network that starts again from its first block
+/// Erase the watermark of a test network that is restarting from its first block
 ///
-/// The key can then sign heights that it has signed before. On a chain that continues this is a
-/// double sign, and the validator is slashed and tombstoned. So the command asks for the chain id on
-/// standard input; any other answer changes nothing.
+/// WARNING: after a reset, the key can sign heights that it has already signed. On a chain that
+/// keeps its existing blocks, that is a double sign, and the validator is slashed and tombstoned.
+/// To confirm, type the chain ID on standard input. Any other answer changes nothing.
 ///
-/// In a cluster: stop all cosigners, reset all of them, then start them. One that was not reset
-/// keeps its old watermark. The ceiling is removed, too, and a chain that was handed over is taken back: no other signer
-/// may have the key in the new network. A key that waits for `cosigner begin` is not reset.
+/// In a cluster, stop all cosigners, reset all of them, and only then start them. A cosigner that
+/// was not reset keeps its old watermark.
+///
+/// A reset also removes the ceiling and takes back a chain that was handed over, so no other signer
+/// may use the key on the new network. A staged key is not reset.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner state reset --home /var/lib/cosigner --chain-id devnet-1
 
-Never use it for a chain that continues: there, `cosigner state raise` repairs a damaged watermark.")]
+NEVER reset a chain that keeps its existing blocks. To repair a damaged watermark,
+use `cosigner state raise`.")]
 pub(in crate::cli) struct Args {
-    /// The chain that starts again
+    /// Select the chain to reset
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: ChainId,
 }
 
-const TAKES_BACK: &str = "THIS CHAIN WAS HANDED OVER, and a reset takes it back. If another signer has the key, both sign in the new \
-     network: stop that one for good first.\n";
+const TAKES_BACK: &str = "THIS CHAIN IS HANDED OVER, STAGED OR SUSPENDED, and a reset activates it. \
+     If another signer has the key, both would sign on the new network. Stop that signer permanently first.\n";
 
 pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
@@ -41,8 +44,8 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
     let next = match transition(own, Event::Reset, now()) {
         Err(Refusal::Staged) => {
             return Err(Failure::refused(format!(
-                "chain {chain}: this key waits for `cosigner begin`, and has signed nothing here: there is nothing to reset. It goes on \
-                 waiting in the new network"
+                "chain {chain}: there is nothing to reset, because the key is staged and has not \
+                 signed here. It stays staged on the new network until you run `cosigner begin`"
             )));
         }
         next => next?,
@@ -53,18 +56,19 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         Err(error) => error.fault.to_string(),
     };
     let others = if taken.settings.node.is_some() {
-        "All cosigners of this cluster must be stopped now, and all must be reset before any is started.\n"
+        "Stop all cosigners of the cluster now, and reset all of them before you start any.\n"
     } else {
         ""
     };
     confirm(
         format_args!(
             "chain {chain}: {before}\n\
-         After a reset this key can sign every height again, those too that it has signed before.\n\
-         On a chain that goes on this is a double sign: the validator is permanently tombstoned.\n\
-         Only for a test network that starts again from its first block.\n\
-         {elsewhere}{others}\
-         Type the chain id to go on: "
+             After a reset, this key can sign any height, including heights that it has already \
+             signed.\n\
+             On a chain that keeps its existing blocks, that is a DOUBLE SIGN, and the validator \
+             is permanently tombstoned.\n\
+             {elsewhere}{others}Is this a test network that is restarting from its first block? \
+             Type the chain ID to confirm: "
         ),
         chain.as_str(),
     )?;
@@ -73,13 +77,14 @@ pub(super) fn run(home: &Home, args: &Args) -> Result<(), Failure> {
         // First, so that a watermark that begins anew never stands beside what Raft remembers.
         forget_in(state, chain, &id).map_err(|why| {
             Failure::failed(format!(
-                "the replicated signatures cannot be forgotten, so nothing was reset: {why}"
+                "cannot delete the replicated signatures: {why}. Nothing was reset"
             ))
         })?;
     }
     disk.reset(chain, &id, &next)?;
     crate::cli::print(&format!(
-        "chain {chain}: never signed, without a ceiling: the first signature may be at any height\n\
+        "chain {chain}: reset to never signed, with no ceiling. The key may now sign at any \
+         height\n\
          before: {before}\n"
     ))
 }

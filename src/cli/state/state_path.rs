@@ -21,12 +21,14 @@ pub(in crate::cli) fn check_chain(
     let (shown, height) = (path.display(), mark.hrs().height);
     if let Some(other) = other_chain(path, chain, known) {
         return Err(Failure::refused(format!(
-            "{shown}: by its path this is the state of chain {other}, not of {chain}, and nothing in it says otherwise. If it is \
-             that of {chain}, copy it to {chain}.json and give that"
+            "{shown}: the path suggests that this state file is for chain {other}, not {chain}, \
+             and its contents do not identify the chain. If it really is for {chain}, copy it to \
+             {chain}.json and use the copy"
         )));
     }
     note(format_args!(
-        "{shown}: nothing in this file proves its chain or key: check that {chain} was at height {height} when its signer stopped"
+        "{shown}: this file does not identify its chain or key. Check that {chain} was at height \
+         {height} when the old signer stopped."
     ));
     Ok(())
 }

@@ -8,27 +8,31 @@ use crate::watermark::{FileError, list, peek};
 
 const WORD: &str = "trust";
 
-const NOTHING_TO_TRUST: &str = "this state was made from nothing by `cosigner state rejoin`: there is nothing in it to trust. Start \
-     this cosigner: the others tell it what it has signed";
+const NOTHING_TO_TRUST: &str = "there is nothing to trust, because `cosigner state rejoin` created \
+     this state empty. Start this cosigner so that it recovers its watermarks from its peers";
 
-/// Let the next start sign without waiting for the other cosigners to say whether this disk is current
+/// Let the next start sign without waiting for state recovery
 ///
-/// A cosigner signs only if it knows that its disk is current: a restored backup or snapshot does not have what was
-/// signed since, and could sign it again. If the machine was not rebooted, a restart knows this by itself. After a
-/// reboot it asks the other cosigners, and signs nothing until enough of them have answered (`/readyz`: state_fenced).
+/// A cosigner signs only when it knows that its disk is current. A restored backup or snapshot is
+/// missing later signatures, and the cosigner could sign those heights again. After a restart of
+/// the process, the cosigner verifies the disk by itself. After a reboot, it asks its peers and
+/// signs nothing until enough of them have answered (`/readyz` reports state_fenced).
 ///
-/// If they are gone for good, or away for too long, and you know that this disk was never put back, copied or
-/// restored since this cosigner last signed, this command says so, for one start, if the machine is not rebooted
-/// before it. It asks for a typed word. If you are wrong, this cosigner can take part in a double sign, and
-/// the validator is slashed and tombstoned.
+/// Use this command only if those peers are lost or offline for too long, and you are certain that
+/// this disk has not been restored, copied or rolled back since this cosigner last signed. The
+/// command asks you to type `trust`.
 ///
-/// Your word is kept in memory, beside the disk, so that no older copy of the disk brings it back.
+/// WARNING: if you are wrong, this cosigner can take part in a double sign, and the validator is
+/// slashed and tombstoned.
+///
+/// The override applies to one start, and a reboot cancels it. It is held only in memory, so
+/// restoring a snapshot of the disk cannot re-enable it.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
   cosigner state trust-disk --home /var/lib/cosigner
 
-It is better to start the cosigners that are missing: /readyz names them.")]
+It is safer to start the missing cosigners. /readyz lists them.")]
 pub(in crate::cli) struct Args {}
 
 /// Only what is whole can be trusted.
@@ -38,8 +42,9 @@ fn check_whole(home: &Home, taken: &TakenState) -> Result<(), Failure> {
     }
     let unreadable = |error: FileError| {
         Failure::refused(format!(
-            "{error}. What cannot be read cannot be trusted. Start this cosigner: the others tell it what it has \
-             signed; or run `cosigner state raise` with a height that the chain has not reached"
+            "{error}. An unreadable watermark cannot be trusted. Start this cosigner so that it \
+             recovers the watermark from its peers, or run `cosigner state raise --height H` with \
+             a height that the chain has not reached"
         ))
     };
     let dir = home.watermarks();
@@ -56,17 +61,20 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
     let taken = take_state(home)?;
     if taken.state.is_none() {
         return crate::cli::print(
-            "This node signs alone: it has no other cosigner to ask, so its start relies on its own disk in any case. Nothing was changed.\n",
+            "This is a standalone signer. It has no peers to ask, so it always relies on its own \
+             disk. Nothing was changed.\n",
         );
     }
     check_whole(home, &taken)?;
     let disk = StoppedDisk::open(home, &taken)?;
     confirm(
         format_args!(
-            "The next start will sign without waiting for the other cosigners to say what this disk may have forgotten.\n\
-         If this disk was put back, copied or restored since this cosigner last signed, or a lost watermark was made\n\
-         anew below the chain, that can be a double sign: the validator is permanently tombstoned.\n\
-         Type {WORD} to go on: "
+            "At its next start, this cosigner will sign without waiting for state recovery.\n\
+             This can cause a DOUBLE SIGN, which permanently tombstones the validator, unless both \
+             of these are true:\n  - This disk has not been restored, copied or rolled back since \
+             this cosigner last signed.\n  - No lost watermark was recreated below the height of \
+             the chain.\n\
+             Are both true? Type {WORD} to confirm: "
         ),
         WORD,
     )?;
@@ -74,20 +82,22 @@ pub(super) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
         Verdict::Current => {}
         Verdict::RolledBack(why) => {
             return Err(Failure::refused(format!(
-                "this disk has gone back in time, so it must not be trusted: {why}. Start the other cosigners: they tell this one what \
-                 it has signed. Nothing was changed"
+                "this disk was rolled back and must not be trusted: {why}. Start the other \
+                 cosigners so that this cosigner can recover its watermarks from them. Nothing was \
+                 changed"
             )));
         }
         Verdict::Lost => return Err(Failure::refused(NOTHING_TO_TRUST)),
         Verdict::Unverified { .. } => {
             return Err(Failure::refused(
-                "there is no place in memory for your word, where no older copy of this disk brings it back: set witness_dir under \
-                 [node] in cosigner.toml to a directory on tmpfs that the node's start finds, too. Nothing was changed",
+                "there is no in-memory directory for the override, and on disk a restored snapshot \
+                 could re-enable it. Set witness_dir under [node] in cosigner.toml to a tmpfs \
+                 directory that the cosigner can also reach when it starts. Nothing was changed",
             ));
         }
     }
     crate::cli::print(
-        "The next start trusts this disk, once, and only if this machine does not reboot before it. Later starts ask again \
-         unless this machine stayed up in between.\n",
+        "The next start will trust this disk, unless the machine reboots first. The override \
+         applies only once. After a later reboot, the cosigner runs state recovery again.\n",
     )
 }

@@ -9,7 +9,8 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
         Some(("http", rest)) => (false, rest),
         _ => {
             return Err(ValueError::new(format!(
-                "{url:?} is not a URL; write https://host, https://host:port, or http:// on this machine"
+                "{url:?} is not a URL; use https://host or https://host:port (http:// is allowed \
+                 only for a loopback address)"
             )));
         }
     };
@@ -23,7 +24,7 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
     }
     if authority.contains(['?', '#']) || path.contains(['?', '#']) {
         return Err(ValueError::new(format!(
-            "{url:?} has a query or a fragment, which an endpoint cannot have; write https://host:port"
+            "{url:?} must not have a query or a fragment; use https://host:port"
         )));
     }
     // After the bracket of an IPv6 address, or without one, a colon begins the port.
@@ -38,8 +39,9 @@ pub(super) fn check_endpoint(url: &str) -> Result<(), ValueError> {
         return Ok(());
     }
     Err(ValueError::new(format!(
-        "{url:?} is not encrypted and not on this machine: others on the network could see the signed requests and \
-         answer in place of the KMS. Write https://, or a loopback address"
+        "{url:?} is not encrypted and is not a loopback address, so an attacker on the network \
+         could read the signed requests and impersonate the KMS. Use https:// or a loopback \
+         address"
     )))
 }
 
@@ -94,7 +96,7 @@ mod tests {
             ("https:///a", "\":443\" has no host"),
             ("https://:443", "\":443\" has no host"),
             ("https://a:0", "\"a:0\": the port"),
-            ("https://0.0.0.0", "\"0.0.0.0:443\" means every interface"),
+            ("https://0.0.0.0", "\"0.0.0.0:443\" means all interfaces"),
         ] {
             let refused = check_endpoint(url).unwrap_err().to_string();
             assert!(refused.starts_with(says), "{url}: {refused}");

@@ -108,7 +108,7 @@ fn reads_the_algorithm_of_a_whole_key_in_both_spellings() {
         for algorithm in Algorithm::ALL {
             let text = format!("{backend}, algorithm = \"{algorithm}\"");
             if matches!(algorithm, Algorithm::MlDsa65 | Algorithm::Bls12381) && backend != file {
-                refused(&text, &[algorithm.name(), "use a key file", "backend = \"file\""]);
+                refused(&text, &[algorithm.name(), "Use a key file", "backend = \"file\""]);
                 continue;
             }
             let read = source(&text);
@@ -130,8 +130,7 @@ fn reads_the_algorithm_of_a_whole_key_in_both_spellings() {
 fn a_key_that_is_split_is_ed25519_or_bls() {
     let threshold = "backend = \"threshold\", algorithm =";
     for algorithm in ["secp256k1", "secp256k1eth", "ml_dsa_65", "mldsa65"] {
-        let says =
-            ["only Ed25519 and BLS12-381 keys can be split", "whole key", "cluster around it"];
+        let says = ["only Ed25519 and BLS12-381 keys can be split", "whole key", "or in a cluster"];
         refused(&format!("{threshold} \"{algorithm}\""), &says);
     }
     // Said in full, and then refused for being alone.
@@ -151,10 +150,13 @@ fn names_the_backends_that_there_are() {
 fn refuses_fields_of_other_backends_and_misspelt_ones_with_the_likely_meaning() {
     refused(
         "backend = \"file\", path = \"x\", module = \"y\"",
-        &["file has no `module`", "it takes `path`"],
+        &["file backend does not accept `module`", "it takes `path`"],
     );
-    refused("backend = \"threshold\", path = \"x\"", &["threshold has no `path`", "nothing more"]);
-    refused("backend = \"file\", pth = \"x\"", &["no `pth`", "did you mean `path`?"]);
+    refused(
+        "backend = \"threshold\", path = \"x\"",
+        &["threshold backend does not accept `path`", "no other fields"],
+    );
+    refused("backend = \"file\", pth = \"x\"", &["not accept `pth`", "did you mean `path`?"]);
     refused(
         "backend = \"awskms\", key_label = \"x\"",
         &["`key_id`, `region`, `profile`, `endpoint` and `algorithm`"],
@@ -168,17 +170,20 @@ fn names_the_line_of_the_field_that_is_wrong() {
         "[[chain]]\nid = \"c\"\n[chain.key]\nbackend = \"file\"\npath = \"x\"\nregion = \"y\"\n";
     let refused = Settings::parse(text, Path::new("f"), Path::new("/"));
     let text = refused.unwrap_err().to_string();
-    assert!(text.starts_with("f:6: the backend file has no `region`"), "{text}");
+    assert!(text.starts_with("f:6: the file backend does not accept `region`"), "{text}");
 }
 
 #[test]
 fn refuses_what_is_missing() {
-    refused("backend = \"file\"", &["file needs `path`"]);
-    refused("backend = \"pkcs11\", slot = 1", &["pkcs11 needs `module`"]);
-    refused("backend = \"awskms\", region = \"x\"", &["awskms needs `key_id`"]);
+    refused("backend = \"file\"", &["file backend needs `path`"]);
+    refused("backend = \"pkcs11\", slot = 1", &["pkcs11 backend needs `module`"]);
+    refused("backend = \"awskms\", region = \"x\"", &["awskms backend needs `key_id`"]);
     refused(&format!("{TOKEN}, slot = 1, pin = \"1\""), &["needs `key_label` or `key_id`"]);
-    refused("backend = \"file\", path = \"\"", &["`path`: empty"]);
-    refused("backend = \"awskms\", key_id = \"k\", profile = \"\"", &["`profile`: empty"]);
+    refused("backend = \"file\", path = \"\"", &["`path`: must not be empty"]);
+    refused(
+        "backend = \"awskms\", key_id = \"k\", profile = \"\"",
+        &["`profile`: must not be empty"],
+    );
 }
 
 #[test]
@@ -276,9 +281,12 @@ fn flags_are_checked_alike_and_named_as_flags() {
             path: "/w/k".into()
         }))
     );
-    assert_eq!(text("file", &[]), "the backend file needs --path");
+    assert_eq!(text("file", &[]), "the file backend needs --path");
     let foreign = text("file", &[("path", "k"), ("token_label", "t")]);
-    assert_eq!(foreign, "the backend file has no --token-label; it takes --path and --algorithm");
+    assert_eq!(
+        foreign,
+        "the file backend does not accept --token-label; it takes --path and --algorithm"
+    );
     let pin = text("pkcs11", &[("module", "m"), ("token_label", "t"), ("key_label", "k")]);
-    assert_eq!(pin, "the backend pkcs11 takes exactly one of --pin-env and --pin-file; found none");
+    assert_eq!(pin, "the pkcs11 backend takes exactly one of --pin-env and --pin-file; found none");
 }

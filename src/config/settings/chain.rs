@@ -199,8 +199,8 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
         }
         (Some(pinned), KeySource::Threshold) => {
             return Err(place.lines.line(pinned).refuse(format_args!(
-                "public_key is for whole keys only, and the key of chain {id} is split; remove it: the public key \
-                 of a split key is in cluster.toml"
+                "public_key is for whole keys only, but the key of chain {id} is split. Remove the \
+                 setting; cluster.toml already has the public key"
             )));
         }
     };
@@ -209,8 +209,8 @@ fn chain(raw: RawChain, alone: bool, place: &Place<'_>) -> Result<ChainSettings,
         && version != Version::V2
     {
         return Err(place.lines.line(asked).refuse(format_args!(
-            "chain {id} has non_rp_extensions = true, which needs CometBFT v2; set privval_version = \"v2\" if its \
-             validators run v2, else remove non_rp_extensions"
+            "chain {id} has non_rp_extensions = true, which needs CometBFT v2. Set privval_version \
+             = \"v2\" if its nodes run v2. Otherwise, remove non_rp_extensions"
         )));
     }
     let dialect = Dialect {
@@ -260,8 +260,7 @@ pub(super) fn key_source(
         values.insert(name.into_inner(), value);
     }
     let Some(toml::Value::String(backend)) = values.remove("backend") else {
-        return Err(whole
-            .refuse("a chain's key needs a `backend`, one of file, pkcs11, awskms and threshold"));
+        return Err(whole.refuse("`key` needs a `backend`: file, pkcs11, awskms or threshold"));
     };
     KeyFields::new(&backend, values, Spelling::Keys).source(place.root).map_err(|bad| {
         let line = bad.field.and_then(|field| lines.get(&field));

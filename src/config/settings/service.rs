@@ -87,8 +87,9 @@ pub(super) fn service(
     };
     if tls.is_none() && !listen.ip().to_canonical().is_loopback() {
         return Err(listen_line.refuse(format_args!(
-            "[service] listen = \"{listen}\" is not loopback, so it needs TLS; set tls_cert and tls_key to a certificate \
-             and its key in PEM, and callers of each [[service.key]] to the clients' certificates, or listen on 127.0.0.1"
+            "[service] listen = \"{listen}\" is not loopback, so it needs TLS. Set tls_cert and \
+             tls_key to a PEM certificate and its key, and set `callers` in each [[service.key]] \
+             to the clients' certificate fingerprints. Alternatively, listen on 127.0.0.1"
         )));
     }
     let mut ids = BTreeSet::new();
@@ -106,7 +107,7 @@ pub(super) fn service(
     }
     if keys.is_empty() {
         return Err(begins.refuse(
-            "[service] has no key: add a [[service.key]] with id and key, or remove [service]",
+            "[service] has no key; add a [[service.key]] with `id` and `key`, or remove [service]",
         ));
     }
     Ok(ServiceSettings { listen, tls, keys })
@@ -121,7 +122,8 @@ fn service_key(
     let id = raw.id.into_inner();
     if id.is_empty() || id.len() > MAX_ID_BYTES || id.chars().any(char::is_control) {
         return Err(line.refuse(format_args!(
-            "a service key's id has 1 to {MAX_ID_BYTES} bytes and no control characters; found {id:?}"
+            "a service key's id must have 1 to {MAX_ID_BYTES} bytes and no control characters; \
+             found {id:?}"
         )));
     }
     let key_line = place.lines.line(&raw.key);
@@ -129,23 +131,23 @@ fn service_key(
         KeySource::Whole(source) => source,
         KeySource::Threshold => {
             return Err(key_line.refuse(format_args!(
-                "service key {id:?} has backend = \"threshold\", which signs for chains only; it takes \
-                 file, pkcs11 or awskms"
+                "service key {id:?} has backend = \"threshold\", which is only for consensus keys; \
+                 use file, pkcs11 or awskms"
             )));
         }
     };
     let algorithm = source.algorithm();
     if matches!(algorithm, Algorithm::MlDsa65 | Algorithm::Bls12381) {
         return Err(key_line.refuse(format_args!(
-            "service key {id:?} has algorithm = \"{algorithm}\"; the service signs with \"ed25519\", \
-             \"secp256k1\" and \"secp256k1eth\""
+            "service key {id:?} has algorithm = \"{algorithm}\", but the service supports only \
+             \"ed25519\", \"secp256k1\" and \"secp256k1eth\""
         )));
     }
     let callers = match raw.callers {
         None if has_tls => {
             return Err(line.refuse(format_args!(
-                "service key {id:?} has no callers; with TLS, set callers = [\"sha256:…\"] to the clients that may use \
-                 it, or callers = \"any\""
+                "service key {id:?} has no callers. With TLS, list the certificate fingerprints of \
+                 the allowed clients in callers = [\"sha256:…\"], or set callers = \"any\""
             )));
         }
         None => Callers::Any,
@@ -155,8 +157,9 @@ fn service_key(
                 .map_err(|why| line.refuse(format_args!("service key {id:?}: {why}")))?;
             if !has_tls && callers != Callers::Any {
                 return Err(line.refuse(format_args!(
-                    "service key {id:?} has callers, which cannot be told apart without TLS; set tls_cert and tls_key, \
-                     or remove callers to let every program on this machine use the key"
+                    "service key {id:?} has callers, but clients cannot be identified without TLS. \
+                     Set tls_cert and tls_key, or remove `callers` to let every process on this \
+                     machine use the key"
                 )));
             }
             callers
@@ -251,7 +254,11 @@ mod tests {
             format!("[service]\n{tls}[[service.key]]\nid = \"a\"\n{KEY}\n{callers}\n")
         };
         refused(&with(TLS, ""), 5, "service key \"a\" has no callers");
-        refused(&with("", &pin), 5, "service key \"a\" has callers, which cannot be told apart");
+        refused(
+            &with("", &pin),
+            5,
+            "service key \"a\" has callers, but clients cannot be identified",
+        );
         for (callers, source) in [
             ("callers = []", CallersError::Nobody),
             ("callers = \"all\"", CallersError::Form),
@@ -276,11 +283,11 @@ mod tests {
         let twice = format!("{}[[service.key]]\nid = \"a\"\n{KEY}\n", with("\"a\"", KEY));
         refused(&twice, 6, "duplicate service key id \"a\"");
         for id in ["\"\"", "\"a\\n\""] {
-            let says = "a service key's id has 1 to 128 bytes and no control characters";
+            let says = "a service key's id must have 1 to 128 bytes and no control characters";
             refused(&with(id, KEY), 3, says);
         }
         refused("[service]\n", 1, "[service] has no key");
         let pinned = format!("{}public_key = \"AAAA\"\n", with("\"a\"", KEY));
-        refused(&pinned, 5, "public_key: an ed25519 public key has 32 bytes, not 3");
+        refused(&pinned, 5, "public_key: ed25519 public keys have 32 bytes, not 3");
     }
 }

@@ -114,9 +114,9 @@ fn a_whole_key_may_be_pinned_and_a_split_one_not() {
     let text = pinned(key, base64).unwrap_err().to_string();
     assert!(text.starts_with("/h/cosigner.toml:7: public_key is for whole keys only"), "{text}");
     for (wrong, says) in [
-        ("\"CQk=\"", "has 32 bytes, not 2"),
+        ("\"CQk=\"", "have 32 bytes, not 2"),
         ("\"???\"", "a public key in base64"),
-        ("\"\"", "has 32 bytes, not 0"),
+        ("\"\"", "have 32 bytes, not 0"),
         ("7", "a string"),
     ] {
         let text = pinned(whole, wrong).unwrap_err().to_string();
@@ -213,7 +213,7 @@ fn refuses_another_public_key_or_kind_than_the_member_list_has() {
     assert!(text.starts_with("f: chain c has public_key = \"CAgICAg"), "{text}");
     assert!(text.contains("but cluster.toml has \"CQkJCQk"), "{text}");
     let text = refused(&parse(SMALL).unwrap());
-    assert!(text.starts_with("f: in cluster.toml the key of chain c is whole"), "{text}");
+    assert!(text.starts_with("f: cluster.toml lists a whole key for chain c"), "{text}");
     let text = refused(&parse(&SMALL.replace("\"c\"", "\"d\"")).unwrap());
     assert_eq!(text, "f: cluster.toml has no [[key]] for chain d; it has keys for c");
 }
@@ -221,7 +221,7 @@ fn refuses_another_public_key_or_kind_than_the_member_list_has() {
 #[test]
 fn refuses_wrong_values_where_they_stand() {
     let cases = [
-        ("id = 1", "id = 0", ":2: ", "1 to 15"),
+        ("id = 1", "id = 0", ":2: ", "between 1 and 15"),
         ("id = 1", "id = 16", ":2: ", "16"),
         ("0.0.0.0:2222", "2222", ":3: ", "ip:port"),
         ("id = \"c\"", "id = \"\"", ":5: ", "empty"),
@@ -234,7 +234,7 @@ fn refuses_wrong_values_where_they_stand() {
         ("[log]\nlevel = \"loud\"\n", "not a log level"),
         ("[log]\nformat = \"xml\"\n", "not a log format"),
         ("[ops]\nlisten = \"x\"\n", "ip:port"),
-        ("[[validator]]\nchain_id = \"c\"\naddress = \"noise://x@a:1\"\n", "is no peer id"),
+        ("[[validator]]\nchain_id = \"c\"\naddress = \"noise://x@a:1\"\n", "not a valid peer ID"),
         ("[noise]\nidentify = \"a\"\n", "did you mean `identity`?"),
         ("[[validator]]\nchain_id = \"d\"\naddress = \"tcp://a:1\"\n", "no [[chain]]"),
         (
@@ -247,7 +247,7 @@ fn refuses_wrong_values_where_they_stand() {
     }
     let text = refusal(&format!("{SMALL}height_jump = {{ most = 5, per_second = 0 }}\n"));
     assert!(text.contains(":7: ") && text.contains("a number from 1"), "{text}");
-    assert!(refusal("").starts_with("/h/cosigner.toml: no [[chain]]; add one"));
+    assert!(refusal("").starts_with("/h/cosigner.toml: no [[chain]] is configured. Add one"));
 }
 
 #[test]
@@ -257,7 +257,7 @@ fn a_member_may_have_no_chain_yet() {
     let overrides =
         Overrides { validators: vec!["tcp://b:2".parse().unwrap()], ..Overrides::default() };
     let refused = settings.lay_over(&overrides, Path::new("/h")).unwrap_err().to_string();
-    assert!(refused.contains("this home has none yet"), "{refused}");
+    assert!(refused.contains("none is configured yet"), "{refused}");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn a_validator_flag_does_not_guess_among_several_chains() {
         Overrides { validators: vec!["tcp://b:2".parse().unwrap()], ..Overrides::default() };
     let refused = settings.lay_over(&overrides, Path::new("/h")).unwrap_err().to_string();
     assert!(refused.starts_with("--validator (or COSIGNER_VALIDATOR)"), "{refused}");
-    assert!(refused.contains("this home has 2; write [[validator]]"), "{refused}");
+    assert!(refused.contains("2 are configured. Add [[validator]]"), "{refused}");
 }
 
 const VALIDATOR: &str = "[[validator]]\nchain_id = \"c\"\naddress = \"tcp://a:1\"\n";
@@ -322,8 +322,8 @@ fn refuses_a_misspelt_key_in_every_table_with_its_line_and_what_was_meant() {
 #[test]
 fn says_of_a_wrong_value_its_line_its_key_and_what_is_allowed() {
     for (text, line, key, allowed) in [
-        (SMALL.replace("id = 1", "id = 16"), 2, "id", "1 to 15"),
-        (SMALL.replace("id = 1", "id = \"one\""), 2, "id", "a member id, 1 to 15"),
+        (SMALL.replace("id = 1", "id = 16"), 2, "id", "between 1 and 15"),
+        (SMALL.replace("id = 1", "id = \"one\""), 2, "id", "a member ID from 1 to 15"),
         (SMALL.replace("\"0.0.0.0:2222\"", "2222"), 3, "listen", "ip:port"),
         (SMALL.replace("\"0.0.0.0:2222\"", "true"), 3, "listen", "ip:port"),
         (SMALL.replace("\"0.0.0.0:2222\"", "[]"), 3, "listen", "expected a string"),
@@ -332,7 +332,7 @@ fn says_of_a_wrong_value_its_line_its_key_and_what_is_allowed() {
         (format!("{SMALL}[ops]\nlisten = \":2223\"\n"), 8, "listen", "ip:port"),
         (format!("{SMALL}give_up_after = 3\n"), 7, "give_up_after", "\"3s\""),
         (format!("{SMALL}give_up_after = \"2h\"\n"), 7, "give_up_after", "\"never\""),
-        (format!("{SMALL}give_up_after = \"61m\"\n"), 7, "give_up_after", "1ms to 1h"),
+        (format!("{SMALL}give_up_after = \"61m\"\n"), 7, "give_up_after", "between 1ms and 1h"),
         (format!("{SMALL}privval_version = 2\n"), 7, "privval_version", "\"v2\""),
         (format!("{SMALL}non_rp_extensions = 1\n"), 7, "non_rp_extensions", "expected a boolean"),
         (format!("{SMALL}raw_bytes = true\n"), 7, "raw_bytes", "celestia"),

@@ -13,8 +13,9 @@ use crate::key_share::KeyShare;
 use crate::types::{ChainId, ClusterKey, MemberId, Threshold};
 
 /// The states of another program that come after the shares were made.
-const EARLIER_STATE: &str = "an earlier run has made the shares, above the states that it was given. If the other program has signed \
-     since, stop all cosigners and run `cosigner state import` on each before they sign";
+const EARLIER_STATE: &str = "the shares were already created by an earlier import, using the states given then. If the old \
+     signer has signed since, stop all cosigners and run `cosigner state import` on each before \
+     they sign";
 
 impl<P: Peers, V: Vault> Member<P, V> {
     /// The chains for which this member has a shard in memory.
@@ -74,7 +75,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let (key, _) = split_elsewhere(&chain, &members, &shards)?;
         let t = key.threshold.map_or(0, Threshold::t);
         let holders = Holders::new(members, t)?;
-        say(format!("the shards of all members fit together, {t} of them sign"));
+        say(format!("the shards of all cosigners match, with a threshold of {t}"));
         let dealers = shards.iter().map(|(&member, shard)| (member, shard.verifying_share.clone()));
         let dealers = Some(dealers.take(t.into()).collect());
         let proposal = self.proposal(&chain, &holders, &all)?;
@@ -157,7 +158,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
         for (member, reply) in replies {
             match reply {
                 Ok(CallReply::Shard(Some(shard))) => drop(shards.insert(member, shard)),
-                Ok(CallReply::Shard(None)) => missing.push((member, "has no shard yet".to_owned())),
+                Ok(CallReply::Shard(None)) => {
+                    missing.push((member, "has not imported the key yet".to_owned()))
+                }
                 Ok(reply) => missing.push((member, unexpected(reply))),
                 Err(why) => missing.push((member, why)),
             }

@@ -19,7 +19,7 @@ use crate::types::{
 pub(super) type Say<'s> = &'s (dyn Fn(String) + Send + Sync);
 
 /// What an operator reads first.
-pub(super) const FINISHING: &str = "finishing what an earlier run has begun";
+pub(super) const FINISHING: &str = "resuming an interrupted run";
 
 /// This member, and what all of them hold.
 pub(super) struct Members {
@@ -169,7 +169,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
                 dealers.push(member);
             }
         }
-        say(format!("{} dealt", members_and_verb(&dealers, "has", "have")));
+        say(format!("{} contributed to the new shares", members_and_verb(&dealers, "has", "have")));
         let agree = Call::Agree { run: run.clone(), dealings };
         let agreed = self.ask_all(&holders, agree).await?;
         all_alike(agreed.into_values())?;
@@ -178,7 +178,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         match all_alike(stored.into_values())? {
             CallReply::Stored(generation) => {
                 let have = members_and_verb(&holders, "has", "have");
-                say(format!("{have} checked and stored new shares"));
+                say(format!("{have} verified and stored the new shares"));
                 Ok(generation)
             }
             _ => Err(CustodyError::DifferentDealings),
@@ -201,7 +201,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
         let name = chain.clone();
         let call = Call::Use { chain: name.clone(), generation, serial, key: SplitKey::of(&key) };
         say_what_is_left(self.ask_all(holdings.keys(), call).await?, say);
-        say("the new shares are in force".to_owned());
+        say("the new shares are active".to_owned());
         let call = Call::Forget { chain: name.clone(), generation };
         say_what_is_left(self.ask_all(holdings.keys(), call).await?, say);
         self.pass_settings_on(&key, &holdings, say).await;
@@ -247,7 +247,9 @@ impl<P: Peers, V: Vault> Member<P, V> {
         for &member in members {
             let call = Call::Settings { chain: chain.clone(), lines: lines.to_owned() };
             if let Ok(CallReply::Refused(why)) | Err(why) = self.ask(member, call).await {
-                say(format!("member {member} has the default settings of the chain: {why}"));
+                say(format!(
+                    "cosigner {member} is using the default settings for the chain: {why}"
+                ));
             }
         }
     }
@@ -319,7 +321,7 @@ impl<P: Peers, V: Vault> Member<P, V> {
 pub(super) fn say_what_is_left(replies: BTreeMap<MemberId, CallReply>, say: Say<'_>) {
     for (member, reply) in replies {
         if let CallReply::DoneBut(what) = reply {
-            say(format!("member {member}: {what}"));
+            say(format!("cosigner {member}: {what}"));
         }
     }
 }

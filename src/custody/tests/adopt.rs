@@ -51,11 +51,15 @@ async fn the_last_shard_makes_shares_of_the_same_key_that_the_shards_do_not_fit(
     let (dealt, world) = (dealt(7, 2, 3), World::new(None, 3, 1));
     world.dead.lock().unwrap().insert(id(3));
     let waits = import(&world, 2, shard(&dealt, 2, 2, 2, at(40))).await;
-    let missing = vec![(id(1), "has no shard yet".to_owned()), (id(3), "is gone".to_owned())];
+    let missing =
+        vec![(id(1), "has not imported the key yet".to_owned()), (id(3), "is gone".to_owned())];
     assert_eq!(waits, Ok(Adoption::Waits(missing)));
     world.dead.lock().unwrap().clear();
     let waits = import(&world, 1, shard(&dealt, 1, 1, 2, at(41))).await;
-    assert_eq!(waits, Ok(Adoption::Waits(vec![(id(3), "has no shard yet".to_owned())])));
+    assert_eq!(
+        waits,
+        Ok(Adoption::Waits(vec![(id(3), "has not imported the key yet".to_owned())]))
+    );
     let last = || shard(&dealt, 3, 3, 2, None);
     let Ok(Adoption::Done(key)) = import(&world, 3, last()).await else { panic!() };
     assert_eq!(world.key(), key);
@@ -71,7 +75,7 @@ async fn the_last_shard_makes_shares_of_the_same_key_that_the_shards_do_not_fit(
     let said = Mutex::new(String::new());
     let say = |what: String| said.lock().unwrap().push_str(&what);
     assert_eq!(world.process(id(3)).adopt(last(), &say).await, Ok(Adoption::Done(key)));
-    assert!(said.lock().unwrap().contains("If the other program has signed since"));
+    assert!(said.lock().unwrap().contains("If the old signer has signed since"));
     let other = self::dealt(8, 2, 3);
     let refused = import(&world, 1, shard(&other, 1, 1, 2, None)).await;
     assert_eq!(refused, Err(CustodyError::HasKey(chain())));
@@ -135,15 +139,24 @@ async fn shards_that_do_not_fit_are_refused_before_anything_is_stored() {
     let three = self::dealt(9, 3, 3);
     let of_three = |of: u16| shard(&three, of, of, 2, at(5));
     for (shards, says) in [
-        ([own(1), own(2), shard(&other, 3, 3, 2, at(5))], "not of one key: that of member 1"),
-        ([own(1), foreign, own(3)], "fit together: member 2 has that of another chain or member"),
-        ([shard(&dealt, 2, 1, 2, at(5)), shard(&dealt, 1, 2, 2, at(5)), own(3)], "some member has"),
+        (
+            [own(1), own(2), shard(&other, 3, 3, 2, at(5))],
+            "belong to different keys: cosigner 1 has",
+        ),
+        (
+            [own(1), foreign, own(3)],
+            "do not match: cosigner 2 has the shard of another chain or cosigner",
+        ),
+        (
+            [shard(&dealt, 2, 1, 2, at(5)), shard(&dealt, 1, 2, 2, at(5)), own(3)],
+            "at least one cosigner has",
+        ),
         (
             [told(1, 3), told(2, 3), told(3, 3)],
-            "2 of these shards sign together: import again on member",
+            "the threshold of these shards is 2. Import again on cosigner",
         ),
-        ([own(1), told(2, 3), own(3)], "import again on member 2 with --threshold 2"),
-        ([of_three(1), of_three(2), of_three(3)], "3 of these shards sign together"),
+        ([own(1), told(2, 3), own(3)], "Import again on cosigner 2 with --threshold 2"),
+        ([of_three(1), of_three(2), of_three(3)], "the threshold of these shards is 3"),
         ([never(1), never(2), never(3)], "has never signed"),
     ] {
         let (world, refused) = import_all(shards).await;
@@ -153,7 +166,7 @@ async fn shards_that_do_not_fit_are_refused_before_anything_is_stored() {
     }
     let world = World::new(None, 3, 1);
     let refused = import(&world, 1, own(2)).await.unwrap_err().to_string();
-    assert!(refused.contains("shard of member 2, and this node is member 1"), "{refused}");
+    assert!(refused.contains("belongs to cosigner 2, but this is cosigner 1"), "{refused}");
 }
 
 /// A leader that says of a member's shard what this one does not say gets nothing of it.
@@ -189,7 +202,7 @@ async fn a_member_deals_its_shard_only_as_it_has_described_it() {
     let deal = |shards| one.answer(id(2), Call::Deal(proposal(shards)));
     assert!(matches!(deal(shards.clone()).await, CallReply::Dealt(Some(_))));
     import(&world, 1, shard(&dealt, 1, 1, 2, at(10))).await.unwrap();
-    is_refused(deal(shards).await, "import its shard again");
+    is_refused(deal(shards).await, "Import its shard again");
 }
 
 /// Members die at any step, and the operators repeat their commands.

@@ -26,8 +26,8 @@ pub enum LoadError {
     #[error("[node] keys_secret: {0}")]
     KeysSecret(#[from] SecretFileError),
     #[error(
-        "cosigner.toml has [node] id = {configured}, but {path} holds the keys of member {keys}; each home has its own \
-         keys/ and its own id: put back those of this home", path = path.display()
+        "cosigner.toml has [node] id = {configured}, but {path} holds the keys of cosigner {keys}. \
+         Correct the ID, or restore this cosigner's own keys/", path = path.display()
     )]
     WrongMember { path: PathBuf, configured: MemberId, keys: MemberId },
     #[error("chain {chain}: {source}")]
@@ -38,8 +38,9 @@ pub enum LoadError {
     ServiceIdentity(#[from] service::IdentityError),
     /// A share where the settings and the member list say that the key is whole.
     #[error(
-        "{path} holds a share of the key of chain {chain}, but cosigner.toml and cluster.toml have the key as whole; \
-         put cluster.toml back as `split-key` wrote it, and set key = {{ backend = \"threshold\" }}", path = path.display()
+        "{path} holds a share of the key of chain {chain}, but cosigner.toml and cluster.toml list \
+         it as a whole key. Restore the cluster.toml that `cosigner split-key` wrote, and set key \
+         = {{ backend = \"threshold\" }}", path = path.display()
     )]
     IsSplit { path: PathBuf, chain: ChainId },
     /// A watermark that is missing or damaged (I2).
@@ -81,9 +82,12 @@ fn watermark_remedy(home: &Path, chain: &ChainId, fault: &Fault) -> String {
     let (home, chain) = (shell(&home.display().to_string()), shell(chain.as_str()));
     let others = match fault {
         Fault::Missing => {
-            ". If this disk was put back from a copy, the same holds for the other chains of this home (`cosigner state raise`)"
+            ". If this disk was restored from a copy, also run `cosigner state raise` for the \
+             other chains in this home directory"
         }
         _ => "",
     };
-    format!("{others}. In full: cosigner state {verb} --home {home} --chain-id {chain} --height H")
+    format!(
+        "{others}. Full command: cosigner state {verb} --home {home} --chain-id {chain} --height H"
+    )
 }

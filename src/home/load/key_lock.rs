@@ -43,8 +43,9 @@ pub(super) fn one_chain_each(chains: &[ChainSettings]) -> Result<(), LoadError> 
         let place = fs::metadata(path).map(|file| (file.dev(), file.ino())).map_err(|_| path);
         if let Some(other) = seen.insert(place, &chain.id) {
             return Err(LoadError::Refused(format!(
-                "chain {id}: {}: chain {other} of this home uses this key file already. A key has one watermark, so it \
-                 signs for one chain; give chain {id} a key of its own, or remove its [[chain]] from cosigner.toml",
+                "chain {id}: {}: chain {other} already uses this key file. A key has one \
+                 watermark, so it can sign for only one chain. Give chain {id} its own key, or \
+                 remove its [[chain]] from cosigner.toml",
                 path.display(),
                 id = chain.id
             )));
@@ -98,8 +99,9 @@ impl LockedKey {
         let path = self.path.display();
         match why {
             TryLockError::WouldBlock => format!(
-                "{path}: another cosigner on this machine signs with this key file. Two nodes that do not ask each \
-                 other can double-sign; stop the other one permanently, or make both a cluster with `cosigner init`"
+                "{path}: another cosigner on this machine is using this key file. Two independent \
+                 signers can double-sign. Stop the other cosigner permanently, or set up both as \
+                 one cluster with `cosigner init`"
             ),
             TryLockError::Error(source) => format!("{path}: cannot be locked: {source}"),
         }
@@ -167,7 +169,7 @@ mod tests {
         drop(key);
         let refused = take().err().expect("a key in use").to_string();
         assert!(
-            refused.contains("another cosigner on this machine signs with this key"),
+            refused.contains("another cosigner on this machine is using this key"),
             "{refused}"
         );
         drop(again);

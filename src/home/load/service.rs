@@ -94,10 +94,10 @@ fn watermarked(home: &Home) -> Result<Vec<(KeyId, ChainId)>, LoadError> {
     let directory = home.watermarks();
     let refused = |why: FileError| {
         LoadError::Refused(format!(
-            "[service] never offers a key that has signed for a chain, so it needs every watermark of this home, \
-             and one cannot be read: {why}. To start the chains alone, remove [service]. If the file was put there by \
-             hand, move it elsewhere; if it is damaged, put its chain back into cosigner.toml and run \
-             `cosigner state raise`"
+            "cannot read a watermark: {why}. [service] needs every watermark in the home directory \
+             to make sure that it never serves a consensus key. If the file was put there \
+             manually, move it elsewhere. If it is damaged, add its chain back to cosigner.toml \
+             and run `cosigner state raise`. To start without the service, remove [service]"
         ))
     };
     let failed = |source| {
@@ -125,8 +125,8 @@ fn check(
 ) -> Result<(), ConfigError> {
     let refused = |why| {
         let problem = format_args!(
-            "service key {id:?} {why}. Such a key is never offered over gRPC; remove this [[service.key]], \
-             or give it another key"
+            "service key {id:?} {why}. Such a key is never served over gRPC. Remove this \
+             [[service.key]], or give it a different key"
         );
         ConfigError::in_file(&home.cosigner_toml(), problem)
     };

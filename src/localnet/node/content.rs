@@ -197,7 +197,7 @@ pub fn verify(
     let extension = extension.filter(|_| fields.may_carry_extension());
     let is_there = !signed.extension_signature.is_empty();
     if !signed.non_rp_signature.is_empty() || (is_there && extension.is_none()) {
-        return Err(invalid(&"an extension signature is there, and none was asked for"));
+        return Err(invalid(&"the reply has an extension signature that was not requested"));
     }
     let Some(extension) = extension else { return Ok(()) };
     if !is_there {
@@ -213,7 +213,7 @@ pub fn verify(
 
 fn wrong(what: &str, fields: &Fields) -> WrongSignature {
     let hrs = fields.hrs();
-    WrongSignature(format!("wrong signature of the {what} at {}/{}", hrs.height, hrs.round))
+    WrongSignature(format!("invalid signature for the {what} at {}/{}", hrs.height, hrs.round))
 }
 
 /// Without the code under test.

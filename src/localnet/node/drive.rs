@@ -66,7 +66,7 @@ pub enum Stopped {
         /// As shown now.
         found: PublicKey,
     },
-    #[error("no block at height {height} within {} s; last: {reason}", patience.as_secs())]
+    #[error("no block at height {height} within {} s. Last error: {reason}", patience.as_secs())]
     Stalled { height: i64, patience: Duration, reason: String },
 }
 

@@ -68,7 +68,7 @@ impl Bound {
             ));
         }
         let host_port = address.strip_prefix("tcp://").ok_or_else(|| {
-            invalid(" is neither tcp://host:port, unix://path nor noise://signer@ip:port")
+            invalid(" is not of the form tcp://host:port, unix://path or noise://signer@ip:port")
         })?;
         Ok(Self::Tcp(TcpListener::bind(host_port).await?, None))
     }

@@ -51,11 +51,11 @@ impl ChainActions {
         let (home, removed) = (self.home.clone(), chain.clone());
         let edit = spawn_blocking(move || remove_from_settings(&home, &removed));
         edit.await.map_err(|error| error.to_string())??;
-        info!(%chain, "the chain is removed from cosigner.toml");
+        info!(%chain, "removed the chain from cosigner.toml");
 
         match self.reloader.request(Reload::Asked).await {
             ControlReply::Unfit { why } => {
-                Err(format!("cosigner.toml is changed, but the reload was refused: {why}"))
+                Err(format!("cosigner.toml was updated, but the reload failed: {why}"))
             }
             _ => Ok(()),
         }
@@ -65,13 +65,13 @@ impl ChainActions {
 fn remove_from_settings(home: &Home, chain: &ChainId) -> Result<(), String> {
     let path = home.cosigner_toml();
     let present = home.settings_text().map_err(|error| error.to_string())?;
-    let next =
-        without_chain(&present, chain).ok_or("its tables cannot be told apart in cosigner.toml")?;
+    let next = without_chain(&present, chain)
+        .ok_or("cannot identify the chain's tables in cosigner.toml")?;
 
     match home.settings_in(&next, &Overrides::default()) {
         Err(ConfigError::NoChain { .. }) => Err(
             "a standalone signer cannot run without a chain. Run `cosigner chain export` if you \
-                                                 have not, then `systemctl disable --now cosigner`"
+             have not done so yet, then `systemctl disable --now cosigner`"
                 .to_owned(),
         ),
         Err(error) => Err(error.to_string()),

@@ -36,7 +36,8 @@ enum Unchecked {
     #[error(transparent)]
     Rpc(#[from] RpcError),
     #[error(
-        "the chain has a vote above this cosigner's watermark, and too few cosigners can tell whose it is"
+        "the chain has a vote above this cosigner's watermark, and too few cosigners can confirm \
+         who signed it"
     )]
     Undecided,
 }
@@ -79,7 +80,8 @@ impl ChainChecker {
                 Ok(()) => return,
                 // The node would show the open height only after it has got its signature.
                 Err(Unchecked::Rpc(why @ RpcError::Busy)) if chain.gate.is_requested() => {
-                    return warn!(chain = %chain.id, %why, "the chain check cannot see the open height");
+                    return warn!(chain = %chain.id, %why,
+                        "the chain check cannot see votes at the current height");
                 }
                 Err(error) => error,
             };
@@ -104,10 +106,7 @@ impl ChainChecker {
             sleep(POLL_INTERVAL).await;
         }
         sleep(START_TIMEOUT).await;
-        chain
-            .found()
-            .unchecked
-            .get_or_insert_with(|| "the RPC has not answered in time".to_owned());
+        chain.found().unchecked.get_or_insert_with(|| "the RPC did not answer in time".to_owned());
         open_unchecked(chain);
         pending().await
     }
@@ -225,7 +224,7 @@ fn open_vote(chain: &WatchedChain, node: &Node, record: &Record) -> Result<Optio
         // The node may still be serving the previous chain.
         _ if precedes_reset(record, time) => Ok(None),
         Err(RpcError::Unsupported(why)) => {
-            warn!(chain = %chain.id, why, "the chain check cannot see the open height");
+            warn!(chain = %chain.id, why, "the chain check cannot see votes at the current height");
             Ok(None)
         }
         open => open.clone(),
@@ -235,7 +234,8 @@ fn open_vote(chain: &WatchedChain, node: &Node, record: &Record) -> Result<Optio
 fn hold(chain: &WatchedChain, height: Height) {
     error!(
         chain = %chain.id, %height,
-        "the key has already voted at the open height, and these cosigners have no record of it"
+        "the key has already voted at the current height, but the cosigners have no record of that \
+         vote"
     );
     if chain.mode.is_enforced() {
         chain.gate.hold(height);

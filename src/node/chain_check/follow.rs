@@ -106,7 +106,7 @@ impl ChainChecker {
         }
 
         let pairs = reader.evidence(height).await.unwrap_or_else(|error| {
-            warn!(chain = %chain.id, height, %error, "a block has evidence, and cannot be read");
+            warn!(chain = %chain.id, height, %error, "cannot read the evidence in a block");
             Vec::new()
         });
         for [first, second] in pairs {
@@ -121,7 +121,8 @@ impl ChainChecker {
                 continue;
             }
             if chain.found().evidence.replace(hrs.height) != Some(hrs.height) {
-                error!(chain = %chain.id, block = height, %hrs, "a block has evidence that this key has double-signed");
+                error!(chain = %chain.id, block = height, %hrs,
+                    "a block contains evidence that this key has double-signed");
             }
             self.examine(chain, &first).await;
             self.examine(chain, &second).await;

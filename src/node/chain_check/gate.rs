@@ -87,13 +87,17 @@ impl WatchedChain {
     ) -> Result<(), Verdict> {
         // The engine denies the requests of an inactive key, and says why.
         if self.gate.is_waiting() && !self.is_inactive(events).await && !self.gate.wait().await {
-            let why = self.found().unchecked.clone().unwrap_or_else(|| "it is running".to_owned());
+            let why = self
+                .found()
+                .unchecked
+                .clone()
+                .unwrap_or_else(|| "it is still in progress".to_owned());
             return Err(Verdict::NotNow(format!("the chain check has not succeeded yet: {why}")));
         }
         if self.gate.held() == Some(height) {
             return Err(Verdict::GivenUp(format!(
-                "height {height} is held back: the key has already voted there, and these cosigners have \
-                 no record of it; see `cosigner status`"
+                "not signing at height {height}: the key has already voted at this height, but the \
+                 cosigners have no record of that vote. See `cosigner status`"
             )));
         }
         Ok(())

@@ -105,8 +105,8 @@ impl ChainChecker {
         if previous.is_none_or(|(_, at)| at.elapsed() > FOREIGN_REPORT_TIMEOUT) {
             error!(
                 chain = %chain.id, %hrs, chain_check = %chain.mode,
-                "the chain has a vote of this key that these cosigners did not make: another signer is \
-                 using it, or this state is stale"
+                "the chain has a vote from this key that the cosigners did not sign: another \
+                 signer is using the key, or the cosigners' state is stale"
             );
         }
         if chain.mode.is_enforced() {

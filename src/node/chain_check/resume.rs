@@ -78,7 +78,7 @@ impl ChainChecker {
             chain.found().foreign.take_if(|(height, _)| *height <= above);
         }
         if after.is_active && !before.is_active {
-            warn!(chain = %chain.id, %above, "the suspended key is resumed");
+            warn!(chain = %chain.id, %above, "resumed the suspended key");
         }
         Some(after)
     }

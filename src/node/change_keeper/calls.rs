@@ -114,7 +114,10 @@ impl ChangeKeeper {
         if self.list().await.is_ok_and(|list| !list.signers().contains(&self.parts.me)) {
             let control = &self.parts.control;
             if !self.is_removed.swap(true, Ordering::SeqCst) {
-                info!("this member has left: letting the validators go. Stop it for good");
+                info!(
+                    "this cosigner was removed from the cluster and is disconnecting from its \
+                     nodes. Stop it permanently"
+                );
             }
             control.shut_down();
             let began = Instant::now();
@@ -163,7 +166,7 @@ impl ChangeKeeper {
         match earlier.is_empty() {
             true => Ok(()),
             false => Err(format!(
-                "update {} first: an earlier release does not know `cosigner approve`",
+                "upgrade {} first: older releases do not support `cosigner approve`",
                 name_members(&earlier)
             )),
         }
@@ -176,12 +179,13 @@ impl ChangeKeeper {
         }
         let not_stored = |(member, reply)| match reply {
             Ok(ChangeReply::Done) => None,
-            Ok(ChangeReply::NotStored(why)) => Some(format!("member {member}: {why}")),
-            Ok(ChangeReply::Refused(why)) => Some(format!("member {member} refuses: {why}")),
+            Ok(ChangeReply::NotStored(why)) => Some(format!("cosigner {member}: {why}")),
+            Ok(ChangeReply::Refused(why)) => Some(format!("cosigner {member} refused: {why}")),
             Ok(_) | Err(CallError::UnknownCall) => Some(format!(
-                "member {member} is of an earlier release: set `addresses` of [node] there"
+                "cosigner {member} is running an older release, so set `addresses` under [node] in \
+                 its cosigner.toml"
             )),
-            Err(why) => Some(format!("member {member} {why}")),
+            Err(why) => Some(format!("cosigner {member} {why}")),
         };
         let missing: Vec<String> = self
             .call_all(&ChangeCall::Address(address))
@@ -193,7 +197,8 @@ impl ChangeKeeper {
             true => ControlReply::Changed { changed: true },
             false => ControlReply::Failed {
                 why: format!(
-                    "not all members have the address: {}. Run the same command again when that is solved",
+                    "not all cosigners have stored the new address: {}. Fix that, then run the \
+                     same command again",
                     missing.join("; ")
                 ),
             },

@@ -41,7 +41,8 @@ impl ChangeKeeper {
             return Ok(());
         }
         Err(format!(
-            "{} running, and {} down. Check the member ID in --replace; `cosigner status` shows the members",
+            "{} running, but {} offline. Check the member ID in --replace against `cosigner \
+             status`",
             members_and_verb(&running, "is", "are"),
             members_and_verb(&down, "is", "are"),
         ))
@@ -69,8 +70,9 @@ impl ChangeKeeper {
                 && !self.progress(Some(other)).await.is_done
             {
                 return Err(format!(
-                    "member {member} has approved another change, and there is one at a time. `cosigner approve` shows it; \
-                     `cosigner approve --withdraw` on member {member} cancels it"
+                    "cosigner {member} has approved a different change, and only one can be \
+                     pending at a time. Run `cosigner approve` to see it. To cancel it, run \
+                     `cosigner approve --withdraw` on cosigner {member}"
                 ));
             }
         }

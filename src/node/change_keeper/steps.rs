@@ -59,7 +59,10 @@ impl ChangeKeeper {
                     Ok(Next::Wait(status)) => Some(status),
                     Ok(Next::Lead) => Some(self.lead(&approval.change, &mut attempts).await),
                     Ok(Next::Done) => None,
-                    Err(why) => Some(waits(why, "it goes on by itself when that is solved")),
+                    Err(why) => Some(waits(
+                        why,
+                        "fix the error, and the change will continue automatically",
+                    )),
                 };
                 self.say(status);
             }
@@ -76,7 +79,7 @@ impl ChangeKeeper {
         if self.status.send_replace(status.clone()) != status
             && let Some(ChangeStatus { text, .. }) = status
         {
-            info!("the approved change: {text}");
+            info!("approved change: {text}");
         }
     }
 
@@ -91,7 +94,10 @@ impl ChangeKeeper {
         let list = self.list().await?;
         let roster = roster_of(&list, &self.certificates());
         if !change.starts_from(&list, &roster) {
-            warn!("the approved change is void: members or keys have changed in another way");
+            warn!(
+                "discarded the approved change: the members or keys have changed since it was \
+                 proposed"
+            );
             return self.store(None).await.map(|()| Next::Done);
         }
         all.insert(me, self.progress(Some(change)).await);
@@ -123,8 +129,11 @@ impl ChangeKeeper {
         if let Some(member) =
             new.iter().find(|member| all.get(member).is_some_and(|it| !it.is_proven))
         {
-            let text = format!("member {member} still asks the others what was signed");
-            return Ok(Next::Wait(waits(text, "`cosigner status` there says whom it waits for")));
+            let text = format!("cosigner {member} is still in state recovery");
+            return Ok(Next::Wait(waits(
+                text,
+                "run `cosigner status` on that cosigner to see what it is waiting for",
+            )));
         }
         let have_accepted =
             present.iter().all(|member| all.get(member).is_some_and(|it| it.accepts));
@@ -135,11 +144,14 @@ impl ChangeKeeper {
         match change.leader(list) {
             Some(leader) if leader == self.parts.me && are_ready => Next::Lead,
             Some(leader) => Next::Wait(waits(
-                format!("all have approved, and member {leader} makes the new shares"),
+                format!(
+                    "all cosigners have approved, and cosigner {leader} is creating the new \
+                     shares"
+                ),
                 "wait a moment",
             )),
             None => Next::Wait(waits(
-                "no member that stays has a share",
+                "none of the remaining cosigners has a share",
                 "run `cosigner approve --withdraw`",
             )),
         }
@@ -198,7 +210,7 @@ impl ChangeKeeper {
             done(self.parts.reloader.outcome())?;
         }
         Ok(waits(
-            "all have approved, and the member starts anew with its next certificate",
+            "all cosigners have approved, and the proposer is restarting with its new certificate",
             "wait a moment",
         ))
     }
@@ -206,19 +218,26 @@ impl ChangeKeeper {
     /// Leads all members through new shares of every key, as `cosigner reshare` does.
     async fn lead(&self, change: &Change, attempts: &mut Attempts) -> ChangeStatus {
         if attempts.failures >= MOST_ATTEMPTS {
-            let text = format!("new shares could not be made: {}", attempts.last_failure);
+            let text = format!("could not create the new shares: {}", attempts.last_failure);
             return waits(
                 text,
                 &format!(
-                    "when that is solved, run `cosigner approve` on member {} again",
+                    "fix the error, then run `cosigner approve` again on cosigner {}",
                     self.parts.me
                 ),
             );
         }
         if attempts.has_succeeded {
-            return waits("the new shares are in force, and the members finish", "wait a moment");
+            return waits(
+                "the new shares are active, and the cosigners are finishing the \
+                 change",
+                "wait a moment",
+            );
         }
-        self.say(Some(waits("all have approved, and new shares are made", "wait a moment")));
+        self.say(Some(waits(
+            "all cosigners have approved, and the new shares are being created",
+            "wait a moment",
+        )));
         self.is_leading.store(true, Ordering::SeqCst);
         let made = self.renew_all(change).await;
         let served = self.parts.reloader.let_others_serve().await;
@@ -235,20 +254,20 @@ impl ChangeKeeper {
             // Its disk has gone back meanwhile. No attempt helps, and nobody has run a command.
             Err(CustodyError::Outdated(others)) => {
                 let text = format!(
-                    "member {} is to make the new shares, but has former ones",
+                    "cosigner {} must create the new shares, but its own shares are stale",
                     self.parts.me
                 );
                 let remedy = format!("run `cosigner reshare` on one of {}", name_members(&others));
                 return waits(text, &remedy);
             }
             Err(why) => {
-                warn!(%why, "the approved change: new shares could not be made");
+                warn!(%why, "approved change: could not create the new shares");
                 (attempts.failures, attempts.last_failure) =
                     (attempts.failures.saturating_add(1), why.to_string());
                 tokio::time::sleep(PAUSE.saturating_mul(attempts.failures)).await;
             }
         }
-        waits("all have approved, and new shares are made", "wait a moment")
+        waits("all cosigners have approved, and the new shares are being created", "wait a moment")
     }
 
     async fn renew_all(&self, change: &Change) -> Result<(), CustodyError> {
@@ -274,7 +293,7 @@ impl ChangeKeeper {
         let validators = validators.clone();
         let has_more = self.in_home(move |home| add_validators(home, &validators)).await?;
         self.store(None).await?;
-        info!("the approved change is done");
+        info!("the approved change is complete");
         if has_more {
             self.parts.reloader.request(Reload::Asked).await;
         }
@@ -294,15 +313,18 @@ fn missing(
         |member: &MemberId| all.get(member).is_some_and(|it| it.approved.as_ref() == Some(change));
     let unapproved: Vec<MemberId> = up.into_iter().filter(|member| !has_approved(member)).collect();
     if !unapproved.is_empty() {
-        let text = format!("{} not approved it", members_and_verb(&unapproved, "has", "have"));
+        let text = format!("{} not approved it yet", members_and_verb(&unapproved, "has", "have"));
         return Some(waits(
             text,
-            "run `cosigner approve` there; `cosigner approve --withdraw` takes an approval back",
+            "run `cosigner approve` on each cosigner that has not approved. To withdraw an \
+             approval, run `cosigner approve --withdraw`",
         ));
     }
     let remedy = match down.iter().all(|member| change.is_new(*member)) {
-        true => "wait until `cosigner join` has ended there, and start the service",
-        false => "start what is down",
+        true => {
+            "wait for `cosigner join` to finish on each new machine, then start the service on it"
+        }
+        false => "start the cosigners that are offline",
     };
     (!down.is_empty())
         .then(|| waits(format!("{} not answer", members_and_verb(&down, "does", "do")), remedy))

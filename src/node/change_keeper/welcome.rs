@@ -72,7 +72,7 @@ pub fn ask_for_welcomes(
     let channels = command_channels(list, me, identity, Certificates::first(list))?;
     let ask = async |member| {
         let reply = channels.make_shares(member, WELCOME.to_vec(), ANSWER).await.map_err(text);
-        let unknown = || format!("member {member} has not approved this machine");
+        let unknown = || format!("cosigner {member} has not approved this machine");
         (
             member,
             reply.and_then(|it| serde_json::from_slice(&it).ok().flatten().ok_or_else(unknown)),

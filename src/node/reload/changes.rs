@@ -94,7 +94,7 @@ impl InUse {
         let files = files.filter(|(path, stamp)| self.files.get(path) != Some(stamp));
         names.extend(files.map(|(path, _)| path.display().to_string()));
         if list.map(Cluster::members) != next_list.as_ref().map(Cluster::members) {
-            names.push("the addresses of members".to_owned());
+            names.push("member addresses".to_owned());
         }
         if names.is_empty() {
             return Ok(None);
@@ -124,7 +124,9 @@ fn check_same_member(present: &Settings, next: &Settings) -> Result<(), String> 
     let id = |settings: &Settings| settings.node.as_ref().map(|node| node.id);
     if id(present) != id(next) {
         return Err(
-            "[node] id cannot change: a home stays the member that it was made for".to_owned()
+            "[node] id cannot be changed: a home directory always keeps the member ID it was \
+             created with"
+                .to_owned(),
         );
     }
     Ok(())
@@ -134,7 +136,9 @@ fn check_same_member(present: &Settings, next: &Settings) -> Result<(), String> 
 fn check_secrets(next: &Settings) -> Result<(), String> {
     match next.node.as_ref().and_then(|node| node.keys_secret.as_ref()) {
         Some(KeysSecret::Prompt) => {
-            return Err("with keys_secret = \"prompt\", somebody has to type the passphrase: stop this node, and start it again".to_owned());
+            return Err(
+                "cannot reload with keys_secret = \"prompt\", because the passphrase must be typed \
+                 again. Stop the cosigner and start it again".to_owned());
         }
         Some(secret) => drop(read_keys_secret(secret, "").map_err(text)?),
         None => {}

@@ -114,7 +114,9 @@ fn wait_for(mut child: Child) -> Result<(), String> {
         }
         if Instant::now() > deadline {
             child.kill().and_then(|()| child.wait()).map_err(cannot_try)?;
-            return Err(format!("a token or AWS KMS has not answered within {CHILD_TIMEOUT:?}"));
+            return Err(format!(
+                "a PKCS#11 token or AWS KMS did not answer within {CHILD_TIMEOUT:?}"
+            ));
         }
         std::thread::sleep(POLL_INTERVAL);
     };
@@ -127,9 +129,9 @@ fn wait_for(mut child: Child) -> Result<(), String> {
         stderr.read_to_end(&mut output).map_err(cannot_try)?;
     }
     let output = String::from_utf8_lossy(&output);
-    Err(format!("a new process cannot use a key ({status}): {}", output.trim()))
+    Err(format!("a key would be unusable after the reload ({status}): {}", output.trim()))
 }
 
 fn cannot_try(error: io::Error) -> String {
-    format!("cannot try the keys in a child process: {error}")
+    format!("cannot test the keys in a child process: {error}")
 }

@@ -84,14 +84,15 @@ impl Members {
                 // It is starting.
                 None if has_begun => {}
                 _ => {
-                    return has_begun
-                        .then(|| format!("member {member} has started anew, and uses its share"));
+                    return has_begun.then(|| {
+                        format!("cosigner {member} has restarted and is using its share")
+                    });
                 }
             }
             tokio::time::sleep(LOOK_AGAIN).await;
         }
         Some(format!(
-            "member {member} does not use its share yet: `cosigner reload` there says why"
+            "cosigner {member} is not using its share yet. Run `cosigner reload` on it to see why"
         ))
     }
 }
@@ -130,7 +131,7 @@ impl Reloader {
             if other < members.me {
                 self.give_up_turn();
             }
-            return Some(format!("member {other} starts anew first"));
+            return Some(format!("cosigner {other} is restarting first"));
         }
         // Only now: a member that had the turn may just have gone.
         let kept = node.chains.iter().filter(|(chain, _)| chains.contains(*chain));

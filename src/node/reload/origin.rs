@@ -72,7 +72,8 @@ impl Origin {
     pub fn go_back(&self, why: &str) {
         if let Some(former) = &self.former {
             let failed = start_anew(former, "", why);
-            warn!(why = %failed, "cannot go back to the settings from before the reload");
+            warn!(why = %failed,
+                "cannot return to the previous configuration after the failed reload");
         }
     }
 
@@ -81,9 +82,10 @@ impl Origin {
         match (self.former.take(), &self.refusal) {
             (_, Some(why)) => warn!(
                 why,
-                "reload: the start was refused, this node goes on with the settings from before"
+                "reload: could not start with the new configuration, the previous configuration is \
+                 active again"
             ),
-            (Some(_), None) => info!("reload: in force"),
+            (Some(_), None) => info!("reload: applied"),
             (None, None) => {}
         }
     }
@@ -125,7 +127,9 @@ pub(super) fn child_with_settings(home: &Home, text: &str) -> io::Result<Command
 pub(super) fn check_program() -> Result<(), String> {
     let found = fs::metadata(PROGRAM).map(drop);
     found.map_err(|why| {
-        format!("{PROGRAM}: {why}. This node cannot start anew by itself: restart it")
+        format!(
+            "{PROGRAM}: {why}. This cosigner cannot restart itself to reload. Restart it manually"
+        )
     })
 }
 

@@ -6,11 +6,12 @@ use crate::ops::view::View;
 
 pub(super) fn obsolete(status: &Status) -> Option<Finding> {
     let text = format!(
-        "the last backup of member {} is obsolete: {}",
+        "the last backup of cosigner {} is obsolete: {}",
         status.node_id,
         status.backup_obsolete.as_ref()?
     );
-    let remedy = "run `cosigner backup --out FILE` there, and destroy its earlier backups";
+    let remedy = "run `cosigner backup --out FILE` on that cosigner, then destroy its older \
+                  backups";
     Some(Finding::warning("backup_obsolete", text, remedy).of_member(status.node_id))
 }
 
@@ -31,7 +32,8 @@ pub(super) fn restored(view: &View, own: &Status) -> Option<Finding> {
     let changes = changes?.pop()?;
 
     let text = format!(
-        "the home of member {} is obsolete, as from an old backup: since then, {changes}",
+        "the home directory of cosigner {} is obsolete and may come from an old backup ({changes} \
+         in the meantime)",
         own.node_id
     );
     Some(

@@ -8,7 +8,8 @@ use crate::types::{MemberId, name_members};
 /// A larger backlog delays the count of missed votes noticeably.
 const MAX_BACKLOG_BLOCKS: u64 = 50;
 
-const FIND_THE_SIGNER: &str = "find the other signer of this key, and stop it permanently. If there is none, this state was restored";
+const FIND_THE_SIGNER: &str = "find the other signer that uses this key and stop it permanently. \
+                               If there is none, the cosigners' state was rolled back";
 
 pub(super) fn findings(view: &View, chain: &str) -> Vec<Finding> {
     let foreign = suspended(view, chain).or_else(|| foreign(view, chain));
@@ -33,8 +34,8 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
         _ => format!(" on {}", name_members(&members)),
     };
     let text = format!(
-        "chain {chain}: the key is suspended{place}, because block {height} has a vote of it that these \
-         cosigners have no record of"
+        "chain {chain}: the key is suspended{place}, because block {height} contains a vote by \
+         this key that the cosigners have no record of"
     );
     let remedy = format!("{FIND_THE_SIGNER}. Then run `cosigner resume --chain-id {chain}`");
     Some(Finding::warning("key_suspended", text, remedy).problem_if(true))
@@ -43,20 +44,21 @@ fn suspended(view: &View, chain: &str) -> Option<Finding> {
 fn foreign(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.foreign_height)?;
     let text = format!(
-        "chain {chain}: block {height} has a vote of this key that these cosigners have no record of, and \
-         the key is not suspended"
+        "chain {chain}: block {height} contains a vote by this key that the cosigners have no \
+         record of, and the key is not suspended"
     );
     let remedy =
-        format!("stop the validator's node now. Then {FIND_THE_SIGNER}: see docs/chain-check.md");
+        format!("stop the validator's node now. Then {FIND_THE_SIGNER}. See docs/chain-check.md");
     Some(Finding::warning("foreign_vote", text, remedy).problem_if(true))
 }
 
 fn evidence(view: &View, chain: &str) -> Option<Finding> {
     let height = highest(view, chain, |status| status.chain_check.evidence_height)?;
     let text = format!(
-        "chain {chain}: a block has evidence that this key double-signed at height {height}"
+        "chain {chain}: a block contains evidence that this key double-signed at height {height}"
     );
-    let remedy = "stop every signer of this key, keep their logs and state, and check whether the validator was slashed";
+    let remedy = "stop every signer that uses this key, keep their logs and state, and check \
+                  whether the validator was slashed";
     Some(Finding::warning("double_sign_evidence", text, remedy).problem_if(true))
 }
 
@@ -66,11 +68,11 @@ fn held(view: &View, chain: &str) -> Option<Finding> {
     let is_passed = highest(view, chain, |status| Some(status.watermark?.height)) > Some(height);
 
     let text = format!(
-        "chain {chain}: height {height} is held back, because the RPC shows a vote of this key there that \
-         these cosigners have no record of"
+        "chain {chain}: height {height} is not being signed, because the RPC shows a vote by this \
+         key at that height that the cosigners have no record of"
     );
-    let remedy = "make sure that no other signer is running. Signing continues at the next height; if the chain has \
-                  halted, see docs/chain-halts.md";
+    let remedy = "make sure that no other signer is running. Signing continues at the next height. \
+                  If the chain has halted, see docs/chain-halts.md";
     (!has_block && !is_passed)
         .then(|| Finding::warning("height_held", text, remedy).problem_if(true))
 }
@@ -81,8 +83,9 @@ fn backlog(view: &View, chain: &str) -> Option<Finding> {
     let rpc = status.rpc.as_ref().filter(|rpc| rpc.backlog > MAX_BACKLOG_BLOCKS)?;
 
     let text =
-        format!("chain {chain}: {} blocks are still to be read from {}", rpc.backlog, rpc.url);
-    let remedy = "wait, if the number falls. Otherwise name a closer node in `rpc`, or one without a rate limit";
+        format!("chain {chain}: {} blocks have not been fetched from {} yet", rpc.backlog, rpc.url);
+    let remedy = "wait if the backlog is shrinking. Otherwise set `rpc` to a closer node, or to \
+                  one without a rate limit";
     Some(Finding::warning("rpc_behind", text, remedy))
 }
 
@@ -94,11 +97,11 @@ fn unchecked(member: u16, status: &ChainStatus) -> Option<Finding> {
     // Until a node asks for a vote, its RPC may simply not have started.
     let effect = match (check.is_waiting, is_required) {
         (false, _) => "is signing without having checked for another signer",
-        (true, true) => "signs nothing for its nodes until it has checked for another signer",
+        (true, true) => "is not signing for its nodes until it has checked for another signer",
         (true, false) => return None,
     };
-    let text = format!("chain {chain}: member {member} {effect} ({why})");
-    let remedy = "start that node, or correct `rpc` in cosigner.toml and run `cosigner reload`";
+    let text = format!("chain {chain}: cosigner {member} {effect} ({why})");
+    let remedy = "start the RPC node, or correct `rpc` in cosigner.toml and run `cosigner reload`";
     Some(
         Finding::warning("chain_unchecked", text, remedy)
             .problem_if(check.is_waiting)

@@ -36,10 +36,13 @@ pub(super) fn findings(view: &View, own: &Status, chain: &ChainStatus) -> Vec<Fi
 /// If no other key is active, the cosigner is not ready, and `ceiling_reached` reports this.
 fn staged(own: &Status, chain: &ChainStatus) -> Option<Finding> {
     let id = &chain.id;
-    let text = format!("chain {id}: the key is staged, and signs nothing before `cosigner begin`");
+    let text = format!(
+        "chain {id}: the key is staged and signs nothing until `cosigner begin` \
+                        activates it"
+    );
     let remedy = format!(
-        "stop the old signer permanently, then run `cosigner begin --chain-id {id}` with its state on one cosigner, and \
-         `cosigner approve` on others"
+        "stop the old signer permanently, then run `cosigner begin --chain-id {id}` with its final \
+         state on one cosigner and `cosigner approve` on the others"
     );
     (chain.awaits_begin() && own.has_active_key())
         .then(|| Finding::warning("key_staged", text, remedy))
@@ -51,14 +54,12 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
     let is_ours = |it: &&ValidatorStatus| it.chain_id == chain;
     let all = view.statuses().flat_map(|status| &status.validators);
     let away = |whose: String, validator: &ValidatorStatus| {
-        let text = format!(
-            "{whose}chain {chain}: its validator at {} cannot be reached",
-            validator.address
-        );
+        let text =
+            format!("{whose}chain {chain}: the node at {} is unreachable", validator.address);
         Finding::warning(
             "validator_away",
             text,
-            "start that validator, or repair the network to it",
+            "start the node, or check the network connection to it",
         )
     };
     if !all.clone().filter(is_ours).any(is_there) {
@@ -72,8 +73,8 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
             None if view.of_chain(chain).any(|(_, it)| it.awaits_begin()) => None,
             None if all_answer && all.count() > 0 => Some(Finding::warning(
                 "validator_away",
-                format!("chain {chain}: no member has a [[validator]] for it"),
-                "add one to cosigner.toml, and run `cosigner reload`",
+                format!("chain {chain}: no cosigner has a [[validator]] section for this chain"),
+                "add one to cosigner.toml and run `cosigner reload`",
             )),
             None => None,
         };
@@ -82,7 +83,7 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
     let of_member = |status: &Status| {
         let mut ours = status.validators.iter().filter(is_ours);
         let is_away = !ours.clone().any(is_there) && status.validators.iter().any(is_there);
-        let finding = away(format!("member {}: ", status.node_id), ours.next()?);
+        let finding = away(format!("cosigner {}: ", status.node_id), ours.next()?);
         is_away.then(|| finding.of_member(status.node_id))
     };
     view.statuses().filter_map(of_member).collect()
@@ -90,10 +91,13 @@ fn validators(view: &View, own: &Status, chain: &str) -> Vec<Finding> {
 
 fn not_in_set(chain: &str, votes: &[Vote]) -> Option<Finding> {
     let last = votes.last().filter(|vote| vote.verdict == "not_in_set")?;
-    let text =
-        format!("{chain}: the validator is not in the validator set at height {}", last.height);
-    let remedy = "it is jailed, or not bonded: unjail it, or raise its stake. If it should be in the set, compare `cosigner address` with \
-                  the key that the chain has for it";
+    let text = format!(
+        "chain {chain}: the validator is not in the validator set at height {}",
+        last.height
+    );
+    let remedy = "unjail it if it is jailed, or increase its stake if it is not bonded. If it \
+                  should be in the set, compare the output of `cosigner address` with the \
+                  validator's key on the chain";
     Some(Finding::warning("not_in_set", text, remedy).problem_if(true))
 }
 
@@ -117,8 +121,9 @@ fn stopped(view: &View, chain: &str, votes: &[Vote]) -> Option<Finding> {
     } else {
         format!("{} min", quiet / 60_000)
     };
-    let text = format!("{chain}: no validator has asked for a vote for {time}");
-    let remedy = "read the log of its node: the chain has stopped, the node is catching up or down, or the validator is jailed";
+    let text = format!("chain {chain}: no node has requested a vote for {time}");
+    let remedy = "check the node's log. The chain may have halted, the node may be offline or \
+                  catching up, or the validator may be jailed";
     // One that waits for a vote asks for no other, and one that is below a raised watermark is in no strip of votes.
     let is_waiting = |(_, it): (u16, &ChainStatus)| {
         let denied = it.last_denied.as_ref().filter(|last| is_ahead(it, last.height));
@@ -137,9 +142,13 @@ fn missed(status: &ChainStatus, votes: &[Vote], has_others: bool) -> Option<Find
     let missed: Vec<i64> =
         votes.iter().filter(|vote| vote.missed).map(|vote| vote.height).collect();
     let last = missed.last()?;
-    let text = format!("{chain}: {} of the last {} votes missed", missed.len(), votes.len());
+    let text =
+        format!("chain {chain}: {} of the last {} votes were missed", missed.len(), votes.len());
     let which = if has_others { format!(" --chain-id {chain}") } else { String::new() };
-    let remedy = format!("the last one is {last}: run `cosigner explain {last}{which}`");
+    let remedy = format!(
+        "run `cosigner explain {last}{which}` to see why the most recent one was \
+                          missed"
+    );
     // The newest votes may be signed, and their blocks still to come.
     let newest = votes.iter().rev().take(3).find(|vote| vote.missed || vote.verdict != "forgotten");
     let is_ongoing =
@@ -156,24 +165,25 @@ fn is_absent_from_newest_blocks(status: &ChainStatus, votes: &[Vote]) -> bool {
 pub(super) fn raw_refused(member: u16, status: &ChainStatus) -> Option<Finding> {
     let RawRefusal { form, text } = status.raw_refusal.as_ref()?;
     let text = format!(
-        "chain {}: member {member} refused a request for raw bytes, so proposals may be lost ({text})",
+        "chain {}: cosigner {member} refused a request for raw bytes, so proposals may be lost \
+         ({text})",
         status.id
     );
     let remedy = if !status.state().is_active() {
         format!(
-            "the key is {} on that cosigner, so it signs nothing; `cosigner state show` says how to \
-             activate it",
+            "the key is {} on that cosigner, so it signs nothing. Run `cosigner state show` to see \
+             how to activate it",
             status.state()
         )
     } else if status.settings.get("raw_bytes") == Some(&format!("\"{form}\"")) {
         format!(
-            "check that every cosigner has raw_bytes = \"{form}\"; docs/raw-bytes.md lists what is \
-             refused even then"
+            "check that every cosigner has raw_bytes = \"{form}\". See docs/reference/raw-bytes.md \
+             for the requests that are refused even then"
         )
     } else {
         format!(
-            "if the chain needs such signatures, set raw_bytes = \"{form}\" in its [[chain]] on \
-             every cosigner, and run `cosigner reload`"
+            "if the chain needs these signatures, set raw_bytes = \"{form}\" in its [[chain]] \
+             section on every cosigner and run `cosigner reload`"
         )
     };
     Some(Finding::warning("raw_bytes_refused", text, remedy).of_member(member))
@@ -186,10 +196,12 @@ fn height_jump(view: &View, chain: &str) -> Option<Finding> {
     let mut denials = all.filter_map(|it| it.last_denied.as_ref());
     let is_now = |at: u64| Some(at) > signed && at.saturating_add(DENIED_FOR) > view.now.0 / 1000;
     let denied = denials.find(|it| it.reason == "height_jump" && is_now(it.at))?;
-    let text = format!("{chain}: height {} is denied as too far ahead", denied.height);
+    let text =
+        format!("chain {chain}: height {} was denied because it is too far ahead", denied.height);
     let remedy = format!(
-        "check the clocks. If the chain is there, run `cosigner state raise --chain-id {chain} --height H` on each stopped cosigner, \
-         with a height that it has not reached"
+        "check the clocks. If the chain really is at that height, stop each cosigner and run \
+         `cosigner state raise --chain-id {chain} --height H` on it, where H is a height that the \
+         chain has not reached yet"
     );
     Some(Finding::warning("height_jump", text, remedy).problem_if(true))
 }
@@ -218,11 +230,13 @@ fn watermark_ahead(view: &View, own: &ChainStatus) -> Vec<Finding> {
     let finding = |(member, chain): (u16, &ChainStatus)| {
         let mark = chain.watermark.filter(|_| ahead.contains(&member))?.height;
         let text = format!(
-            "{}: the chain is at {height}, and member {member} signs nothing up to {mark}",
+            "chain {} is at height {height}, but cosigner {member} signs nothing up to its \
+             watermark at height {mark}",
             own.id
         );
-        let remedy = "wait, if its watermark was raised on purpose: it never goes down. A test network that began anew needs \
-                      `cosigner state reset`";
+        let remedy = "if the watermark was raised on purpose, wait for the chain to pass it. A \
+                      watermark is never lowered. If a testnet was restarted from genesis, see \
+                      `cosigner state reset --help`";
         let finding = Finding::warning("watermark_ahead", text, remedy).of_member(member);
         Some(finding.problem_if(own.able.len() < own.threshold.into()))
     };
@@ -233,12 +247,13 @@ fn watermark_ahead(view: &View, own: &ChainStatus) -> Vec<Finding> {
 fn ceiling(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Finding> {
     let words = |chain: &ChainStatus| chain.ceiling.map_or("none".to_owned(), |it| it.to_string());
     let text = format!(
-        "chain {}: the ceiling of member {member} differs: {} there, {} here",
+        "chain {}: cosigner {member} has a different ceiling ({} there, {} here)",
         own.id,
         words(other),
         words(own)
     );
-    let remedy = "give all cosigners the same one, or none: see `cosigner state ceiling --help`";
+    let remedy = "set the same ceiling on all cosigners, or clear it on all. See `cosigner state \
+                  ceiling --help`";
     (own.ceiling != other.ceiling && own.state().is_active() && other.state().is_active())
         .then(|| Finding::warning("settings_differ", text, remedy).of_member(member))
 }
@@ -250,9 +265,11 @@ fn rpc_silent(view: &View, chain: &str) -> Option<Finding> {
         all.map(|rpc| Some((&rpc.url, rpc.silent.as_ref()?))).collect::<Option<_>>()?;
     let (url, why) = silent.first()?;
     let text = format!(
-        "{chain}: its blocks are not compared with the votes, because {url} does not tell ({why})"
+        "chain {chain}: votes are not being compared with blocks, because requests to {url} are \
+         failing ({why})"
     );
-    let remedy = "start that node, let its RPC listen where the cosigners reach it, or correct `rpc` in cosigner.toml";
+    let remedy = "start that node, make its RPC reachable from the cosigners, or correct `rpc` in \
+                  cosigner.toml";
     Some(Finding::warning("rpc_silent", text, remedy))
 }
 
@@ -263,11 +280,12 @@ fn settings(own: &ChainStatus, member: u16, other: &ChainStatus) -> Option<Findi
     };
     let differences: Vec<String> = own.settings.iter().filter_map(differs).collect();
     let text = format!(
-        "chain {}: the settings of member {member} differ: {}",
+        "chain {}: cosigner {member} has different settings ({})",
         own.id,
         differences.join("; ")
     );
-    let remedy = "give its [[chain]] the same lines in each cosigner.toml, and run `cosigner reload` where you have changed it";
+    let remedy = "use the same [[chain]] settings in every cosigner.toml, and run `cosigner \
+                  reload` on each cosigner that you change";
     (!differences.is_empty())
         .then(|| Finding::warning("settings_differ", text, remedy).of_member(member))
 }

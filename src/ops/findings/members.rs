@@ -43,55 +43,67 @@ pub fn refusal_status(
 ) -> RefusalStatus {
     let renew = |member| {
         format!(
-            "on member {member}, run `cosigner certificate renew`, and do what it prints. If another machine has taken its place, \
-             stop it for good instead"
+            "on cosigner {member}, run `cosigner certificate renew` and follow its instructions. \
+             If that machine has been replaced, stop its cosigner permanently instead"
         )
     };
     let (text, remedy) = match refusal {
         Refusal::OtherMember(owner) => (
-            format!("member {owner} answers at {address}, the address of member {peer}"),
             format!(
-                "if the homes of members {} and {} are on each other's machines, stop both and swap them. Otherwise give member {me} \
-                 the right address: [node] addresses in its cosigner.toml",
+                "cosigner {owner} is responding at {address}, which is the address of cosigner \
+                     {peer}"
+            ),
+            format!(
+                "if the home directories of cosigners {} and {} are on each other's machines, stop \
+                 both cosigners and swap the directories. Otherwise correct [node] addresses in \
+                 the cosigner.toml of cosigner {me}",
                 owner.min(peer),
                 owner.max(peer)
             ),
         ),
         Refusal::UnknownHere(found) => (
             format!(
-                "member {me} refuses member {peer} at {address}, whose certificate it does not know"
+                "cosigner {me} is rejecting cosigner {peer} at {address} because its certificate \
+                 is unknown"
             ),
             format!(
-                "if `cosigner certificate show` prints it at member {peer}, run `cosigner certificate accept {peer} {found}` on member \
-                 {me}. If not, that is another cluster: correct the address"
+                "run `cosigner certificate show` on cosigner {peer}. If the fingerprint matches, \
+                 run `cosigner certificate accept {peer} {found}` on cosigner {me}. Otherwise the \
+                 address belongs to another cluster, so correct it"
             ),
         ),
         Refusal::UnknownThere(own) => (
             format!(
-                "member {peer} runs, and refuses member {me}: its member list has nobody with this certificate"
+                "cosigner {peer} is running but is rejecting cosigner {me}, whose certificate is \
+                 not in its member list"
             ),
             format!(
-                "if member {me} has left the cluster, stop it for good. If it has joined, run `cosigner member add` on member {peer}. \
-                 If it was renewed or replaced, run `cosigner certificate accept {me} {own}` on member {peer}"
+                "if cosigner {me} has left the cluster, stop it permanently. If it has recently \
+                 joined, run `cosigner member add` with its join request on cosigner {peer}. If it \
+                 was replaced or its certificate was rotated, run `cosigner certificate accept \
+                 {me} {own}` on cosigner {peer}"
             ),
         ),
         Refusal::FormerHere(member) => (
             format!(
-                "member {me} refuses {address}, which shows the former certificate of member {member}"
+                "cosigner {me} is rejecting {address}, which presents a previous certificate of \
+                 cosigner {member}"
             ),
             renew(member),
         ),
         Refusal::FormerThere => (
             format!(
-                "member {peer} runs, and refuses member {me}: it shows a former certificate, from before a renewal"
+                "cosigner {peer} is running but is rejecting cosigner {me}, which presents a \
+                 certificate from before a rotation"
             ),
             renew(me),
         ),
         Refusal::OtherList => (
             format!(
-                "member {peer} runs, and refuses member {me}: they have different member lists or protocols"
+                "cosigner {peer} is running but is rejecting cosigner {me} because they have \
+                 different member lists or protocols"
             ),
-            "the log of either says which of the two is out of date".to_owned(),
+            "check the log of either cosigner to see which one is out of date".to_owned(),
         ),
     };
     let word =
@@ -107,11 +119,16 @@ fn link(own: &Status, member: &MemberStatus) -> Option<Finding> {
     }
     let left = match own.can_lose() {
         None => String::new(),
-        Some(0) => ". The others sign; if another one fails, nothing is signed: do not reboot another machine meanwhile".to_owned(),
-        Some(spare) => format!(". The others sign; {spare} more may fail"),
+        Some(0) => ". The other cosigners are still signing, but one more failure will stop \
+                    signing. Until this is fixed, do not reboot another machine"
+            .to_owned(),
+        Some(spare) => format!(
+            ". The other cosigners are still signing, and the cluster can lose \
+                                {spare} more"
+        ),
     };
-    let text = format!("member {id} at {address} is down or cannot be reached");
-    let remedy = format!("start it; if it runs, repair the network to it{left}");
+    let text = format!("cosigner {id} at {address} is offline or unreachable");
+    let remedy = format!("start it, or check the network if it is already running{left}");
     (!connected).then(|| Finding::warning(MEMBER_AWAY, text, remedy))
 }
 
@@ -130,8 +147,8 @@ fn unable(view: &View, own: &Status) -> Vec<Finding> {
     }
     let finding = |((member, chain), why): ((u16, &String), &String)| {
         let Inability { cause, remedy } = Inability::parse(why);
-        let remedy = remedy.unwrap_or("read its log");
-        let text = format!("chain {chain}: member {member} cannot sign, because {cause}");
+        let remedy = remedy.unwrap_or("check its log");
+        let text = format!("chain {chain}: cosigner {member} cannot sign, because {cause}");
         Finding::warning("member_unable", text, remedy).of_chain(chain).of_member(member)
     };
     let is_listed = |((member, _), _): &((u16, &String), &String)| {
@@ -143,10 +160,12 @@ fn unable(view: &View, own: &Status) -> Vec<Finding> {
 fn clock(member: &MemberStatus) -> Option<Finding> {
     let (id, ahead) = (member.id, member.clock_ahead_ms?);
     let side = if ahead > 0 { "ahead of" } else { "behind" };
-    let text =
-        format!("the clock of member {id} is {} s {side} this one's", ahead.unsigned_abs() / 1000);
+    let text = format!(
+        "the clock of cosigner {id} is {} s {side} the local clock",
+        ahead.unsigned_abs() / 1000
+    );
     let remedy =
-        "run `timedatectl` on both machines, and switch the time service on where it is off";
+        "run `timedatectl` on both machines, and enable time synchronization where it is off";
     (ahead.unsigned_abs() > CLOCKS_DIFFER_MS)
         .then(|| Finding::warning("clock_differs", text, remedy))
 }
@@ -156,23 +175,24 @@ fn misbehaves(view: &View, id: u16) -> Option<Finding> {
     let (seen_by, what) = view.statuses().find_map(|status| {
         Some((status.node_id, status.members.iter().find(|it| it.id == id)?.misbehaved.as_ref()?))
     })?;
-    let text = format!("member {id} misbehaves, says member {seen_by}: {what}");
-    let remedy = "stop it, and find the cause: other settings, faulty memory, or a program that is not yours";
+    let text = format!("cosigner {id} misbehaves, according to cosigner {seen_by}: {what}");
+    let remedy = "stop it and find the cause, such as different settings, faulty memory or a \
+                  tampered binary";
     Some(Finding::warning("member_misbehaves", text, remedy))
 }
 
 fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
     let free = status.disk_free_bytes.filter(|free| *free < LITTLE_SPACE)?;
     let whose = if own.members.is_empty() {
-        "this home".to_owned()
+        "this cosigner".to_owned()
     } else {
-        format!("member {}", status.node_id)
+        format!("cosigner {}", status.node_id)
     };
-    let text = format!("the disk of {whose} has only {} MiB left", free >> 20);
+    let text = format!("the disk of {whose} has only {} MiB free", free >> 20);
     Some(Finding::warning(
         "disk_space",
         text,
-        "make room on it: that cosigner signs on, and may not start again",
+        "free up disk space. The cosigner keeps signing, but it may fail to restart",
     ))
 }
 
@@ -180,7 +200,7 @@ fn disk_space(own: &Status, status: &Status) -> Option<Finding> {
 fn change(view: &View, own: &Status) -> Option<Finding> {
     let said = |status: &Status| Some((status.node_id, status.change.clone()?));
     let (member, change) = said(own).or_else(|| view.statuses().find_map(said))?;
-    let text = format!("member {member} has approved a change of members: {}", change.text);
+    let text = format!("cosigner {member} has approved a membership change: {}", change.text);
     Some(Finding::warning("change_waits", text, change.remedy))
 }
 
@@ -188,7 +208,7 @@ fn pending(status: &Status) -> impl Iterator<Item = Finding> {
     status.pending.iter().map(|PendingAction { chain_id, text, remedy }| {
         let finding = Finding::warning(
             "action_pending",
-            format!("member {}: {text}", status.node_id),
+            format!("cosigner {}: {text}", status.node_id),
             remedy,
         );
         Finding { chain_id: chain_id.clone(), ..finding.of_member(status.node_id) }
@@ -196,9 +216,17 @@ fn pending(status: &Status) -> impl Iterator<Item = Finding> {
 }
 
 fn raft(status: &Status) -> Option<Finding> {
-    let text =
-        format!("Raft has stopped at member {} ({})", status.node_id, status.raft_failed.as_ref()?);
-    Some(Finding::warning("raft_stopped", text, "restart it; votes are signed meanwhile"))
+    let text = format!(
+        "Raft has stopped on cosigner {} ({})",
+        status.node_id,
+        status.raft_failed.as_ref()?
+    );
+    Some(Finding::warning(
+        "raft_stopped",
+        text,
+        "restart that cosigner. Signing continues in the \
+        meantime",
+    ))
 }
 
 /// A validator on `noise://` admits one signer.
@@ -207,9 +235,11 @@ fn identity(own: &Status, status: &Status) -> Option<Finding> {
     let mut pinned = own.validators.iter().filter(|it| it.address.starts_with("noise://"));
     let is_shared = pinned.any(|own| status.validators.iter().any(|it| it.address == own.address));
     let text = format!(
-        "identity.json of member {id} differs from this one's, and their noise:// validator admits only one of them"
+        "identity.json of cosigner {id} differs from the local one, but their noise:// node \
+         accepts only one identity"
     );
-    let remedy = "copy identity.json from the member whose `cosigner peer-id` the validator has to the other, and run `cosigner reload` there";
+    let remedy = "use `cosigner peer-id` to find the cosigner whose peer ID the node expects. Copy \
+                  its identity.json to the other cosigner, and run `cosigner reload` there";
     (is_shared && ours != theirs).then(|| Finding::warning("identity_differs", text, remedy))
 }
 
@@ -229,10 +259,17 @@ fn apart(view: &View, own: &Status) -> Vec<Finding> {
         }
     }
     let finding = |((one, other), refusal): ((u16, u16), Option<&RefusalStatus>)| {
-        let text = format!("members {one} and {other} run, but have no link to each other");
+        let text = format!(
+            "cosigners {one} and {other} are running but are not connected to each \
+                            other"
+        );
         let (text, remedy) = match refusal {
             Some(refusal) => (&refusal.text, refusal.remedy.as_str()),
-            None => (&text, "check the address and the firewall between them; their logs say why"),
+            None => (
+                &text,
+                "check their addresses and the firewall between them. Their logs show \
+                             the cause",
+            ),
         };
         Finding::warning("members_apart", text, remedy).of_member(other)
     };
@@ -251,7 +288,7 @@ fn outdated(view: &View) -> Vec<Finding> {
     let Some(newest) = editions.values().max_by_key(|it| it.serial) else { return Vec::new() };
     let finding = |(member, edition): (&MemberId, &Edition)| {
         let Outdated { since, remedy } = edition.outdated(*member, newest)?;
-        let text = format!("member {member} has an earlier list of members: {since}");
+        let text = format!("cosigner {member} has an outdated member list: {since}");
         Some(Finding::warning("earlier_list", text, remedy).of_member(member.get()))
     };
     editions.iter().filter_map(finding).collect()

@@ -41,12 +41,12 @@ pub(super) fn findings(view: &View, own: &Status) -> Vec<Finding> {
 /// `by` is the member that says it, unless all do.
 fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
     let reason = NotReady::of(line.word);
-    let (meaning, remedy) = reason.map_or(("it is not ready", "read its log"), in_words);
+    let (meaning, remedy) = reason.map_or(("the cosigner is not ready", "check its log"), in_words);
     let handed_over = line.chain.filter(|chain| !chain.state().is_active());
     let awaits_begin = reason == Some(NotReady::CeilingReached)
         && line.chain.is_some_and(ChainStatus::awaits_begin);
     let meaning = if awaits_begin {
-        "holds the key, and signs nothing before `cosigner begin`"
+        "the key is staged and signs nothing until `cosigner begin` activates it"
     } else {
         meaning
     };
@@ -54,18 +54,21 @@ fn finding(line: &Line<'_>, by: Option<u16>) -> Finding {
         // Every member tells what the validator of one asks for.
         (Some(said), _) => wire_text::without_observer(said).to_owned(),
         (None, Some(_)) if awaits_begin => {
-            "stop the old signer for good, then run `cosigner begin` on one cosigner, and `cosigner approve` on others".to_owned()
+            "stop the old signer permanently, then run `cosigner begin` with its final state on \
+             one cosigner and `cosigner approve` on the others"
+                .to_owned()
         }
         (None, Some(ChainStatus { id, .. })) if reason == Some(NotReady::CeilingReached) => {
             format!(
-                "it was handed over, so run `cosigner chain remove --chain-id {id}`. To take it back instead, stop the other signer for \
-                 good, and run `cosigner begin --chain-id {id} --state-height H` on each cosigner, with a height that the chain has not \
-                 reached"
+                "the key was handed over, so run `cosigner chain remove --chain-id {id}`. To take \
+                 the key back instead, first stop the other signer permanently. Then run `cosigner \
+                 begin --chain-id {id} --state-height H` on each cosigner, where H is a height \
+                 that the chain has not reached yet"
             )
         }
         (None, _) => remedy.to_owned(),
     };
-    let member = by.map(|member| format!("member {member}: ")).unwrap_or_default();
+    let member = by.map(|member| format!("cosigner {member}: ")).unwrap_or_default();
     let chain = line.chain.filter(|_| line.explanation.is_none());
     let chain = chain.map(|chain| format!("chain {}: ", chain.id)).unwrap_or_default();
     let text = format!("{member}{chain}{meaning} ({})", line.head());
@@ -82,31 +85,36 @@ const fn in_words(reason: NotReady) -> (&'static str, &'static str) {
     match reason {
         NotReady::NoQuorum => (
             "no leader is known",
-            "wait some seconds; if that lasts, read the log here and on the other members",
+            "wait a few seconds. If no leader is elected, check the logs of all cosigners",
         ),
-        NotReady::BelowThreshold => ("too few members can sign", "start those that are down"),
-        NotReady::KeyUnavailable => ("a key cannot be used", "read the log"),
+        NotReady::BelowThreshold => (
+            "too few cosigners can sign",
+            "start the cosigners that are \
+            offline",
+        ),
+        NotReady::KeyUnavailable => ("a key cannot be used", "check the log"),
         NotReady::StateFailed => (
-            "a watermark could not be written, and its chain is no longer signed here",
-            "repair the disk or make room on it, then restart this cosigner",
+            "a watermark could not be written, so the cosigner has stopped signing for this chain",
+            "repair the disk or free up space, then restart the cosigner",
         ),
         NotReady::StateFenced => {
-            ("the others must answer before anything is signed here", "read the log")
+            ("signing is blocked until state recovery completes", "check the log")
         }
         NotReady::CeilingReached => (
-            "a chain has reached its ceiling: nothing above it is signed",
-            "in a handover, nothing; clear the ceiling only if no other signer has taken over, or was set up to",
+            "the ceiling has been reached, and nothing above it is signed",
+            "this is expected during a migration. Clear the ceiling only if no other signer has \
+             taken over or has been set up to take over",
         ),
         NotReady::NoValidator => {
-            ("no validator can be reached", "start the validator, or repair the network to it")
+            ("no node is reachable", "start the node, or check the network connection to it")
         }
         NotReady::ValidatorMismatch => {
-            ("a validator asks for what the settings rule out", "read the log")
+            ("a node's request does not match the configuration", "check the log")
         }
-        NotReady::NoKey => ("there is no key to sign with yet", "read the log"),
+        NotReady::NoKey => ("there is no key to sign with yet", "check the log"),
         NotReady::KeySuspended => ("a key is suspended", "see `cosigner resume --help`"),
         NotReady::FormerShare => {
-            ("a share cannot sign", "run `cosigner reshare` on another cosigner")
+            ("a key share cannot be used for signing", "run `cosigner reshare` on another cosigner")
         }
     }
 }

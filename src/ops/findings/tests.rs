@@ -75,9 +75,9 @@ fn nothing_is_found_when_all_is_well_and_what_can_be_lost_is_a_fact() {
         assert_eq!(told(&view), [""; 0]);
         view.own().unwrap().margin().unwrap()
     };
-    assert_eq!(margin(|_| {}), "the cluster can lose 1 member");
-    assert_eq!(margin(|it| it.chains[1].threshold = 3), "the cluster can lose no member");
-    assert_eq!(margin(|it| it.chains[1].holders = vec![1, 2]), "the cluster can lose no member");
+    assert_eq!(margin(|_| {}), "the cluster can lose 1 cosigner");
+    assert_eq!(margin(|it| it.chains[1].threshold = 3), "no redundancy left");
+    assert_eq!(margin(|it| it.chains[1].holders = vec![1, 2]), "no redundancy left");
     // Without validators it helps others, or waits for its go-live.
     margin(|it| it.validators.clear());
 }
@@ -98,7 +98,8 @@ fn every_reason_of_readyz_has_its_word() {
         (|it| it.chains.iter_mut().for_each(|it| it.state_failed = true), "state_failed\n"),
         (
             |it| (it.fence, it.leader_id) = (from(fence()), None),
-            "state_fenced: 1 of 2 answers, waiting for member 3; start what is down\n",
+            "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner \
+             that is offline\n",
         ),
         (|it| it.chains[0].ceiling = Some(1), "ceiling_reached\n"),
         (
@@ -130,7 +131,7 @@ fn every_reason_of_readyz_has_its_word() {
 fn what_all_say_is_a_problem_and_what_one_says_a_warning_with_its_name() {
     one(
         |all| all[1].chains[1].state_failed = true,
-        &["Warning state_failed: member 2: chain d: a watermark"],
+        &["Warning state_failed: cosigner 2: chain d: a watermark"],
     );
     let handed_over =
         |all: &mut Vec<Status>| all.iter_mut().for_each(|it| it.chains[1].ceiling = Some(1));
@@ -151,7 +152,7 @@ fn a_member_that_is_away_or_cannot_sign_is_named_once() {
     one(
         lose_third,
         &[
-            "Warning member_away: member 3 at 10.0.0.13:2222 is down",
+            "Warning member_away: cosigner 3 at 10.0.0.13:2222 is offline",
             "start it",
             "do not reboot another",
         ],
@@ -162,20 +163,20 @@ fn a_member_that_is_away_or_cannot_sign_is_named_once() {
     };
     one(
         unable,
-        &["Warning member_unable: chain d: member 2 cannot sign, because it has none: get one"],
+        &["Warning member_unable: chain d: cosigner 2 cannot sign, because it has none: get one"],
     );
     let left_out = |all: &mut Vec<Status>| {
         all[0].chains.pop();
         all[2].members[0].unable.insert("d".into(), "its settings lack it: add it".into());
     };
-    one(left_out, &["Warning member_unable: chain d: member 1 cannot sign"]);
+    one(left_out, &["Warning member_unable: chain d: cosigner 1 cannot sign"]);
     one(
         |all| all[1].members[2].connected = false,
-        &["Warning members_apart: members 2 and 3 run, but have no link"],
+        &["Warning members_apart: cosigners 2 and 3 are running but are not connected"],
     );
     one(
         |all| all[2].members[1].misbehaved = Some("it lies".into()),
-        &["Warning member_misbehaves: member 2", "it lies"],
+        &["Warning member_misbehaves: cosigner 2", "it lies"],
     );
 }
 
@@ -186,12 +187,16 @@ fn a_link_that_is_refused_is_told_in_the_words_of_the_side_that_refuses() {
         (
             Refusal::OtherMember(two),
             "wrong_address",
-            "homes of members 2 and 3 are on each other's machines",
+            "home directories of cosigners 2 and 3 are on each other's machines",
         ),
         (Refusal::UnknownHere(pin), "link_refused", "`cosigner certificate accept 3 sha256:0707"),
         (Refusal::UnknownThere(pin), "link_refused", "`cosigner certificate accept 1 sha256:0707"),
-        (Refusal::FormerHere(two), "link_refused", "on member 2, run `cosigner certificate renew`"),
-        (Refusal::FormerThere, "link_refused", "on member 1, run `cosigner certificate renew`"),
+        (
+            Refusal::FormerHere(two),
+            "link_refused",
+            "on cosigner 2, run `cosigner certificate renew`",
+        ),
+        (Refusal::FormerThere, "link_refused", "on cosigner 1, run `cosigner certificate renew`"),
         (Refusal::OtherList, "link_refused", "different member lists"),
     ];
     for (why, word, says) in table {
@@ -225,26 +230,26 @@ fn a_member_that_all_refuse_is_told_neither_to_start_them_nor_to_trust_its_disk(
 fn what_is_wrong_with_the_machine_of_any_member_is_found_here() {
     one(
         |all| all[2].disk_free_bytes = Some(5 << 20),
-        &["Warning disk_space: the disk of member 3 has only 5 MiB"],
+        &["Warning disk_space: the disk of cosigner 3 has only 5 MiB"],
     );
     one(
         |all| all[0].members[1].clock_ahead_ms = Some(-61_000),
-        &["Warning clock_differs", "member 2 is 61 s behind"],
+        &["Warning clock_differs", "cosigner 2 is 61 s behind"],
     );
     one(
         |all| all[1].raft_failed = Some("full".into()),
-        &["Warning raft_stopped", "member 2 (full)"],
+        &["Warning raft_stopped", "cosigner 2 (full)"],
     );
     one(
         |all| all[1].peer_id = Some("q".into()),
-        &["Warning identity_differs: identity.json of member 2"],
+        &["Warning identity_differs: identity.json of cosigner 2"],
     );
     let differs = |all: &mut Vec<Status>| {
         drop(all[2].chains[1].settings.insert("privval_version".into(), "v2".into()))
     };
     one(
         differs,
-        &["Warning settings_differ: chain d", "member 3", "privval_version = v2 there, v1 here"],
+        &["Warning settings_differ: chain d", "cosigner 3", "privval_version = v2 there, v1 here"],
     );
     finds(|all| all[2].chains[1].settings.clear(), vec![], &[]);
     let restored = |all: &mut Vec<Status>| {
@@ -256,8 +261,8 @@ fn what_is_wrong_with_the_machine_of_any_member_is_found_here() {
         restored,
         &[
             "Warning earlier_list",
-            "member 4 has left since",
-            "on member 2 run `cosigner member remove 4`",
+            "cosigner 4 has left since then",
+            "on cosigner 2, run `cosigner member remove 4`",
         ],
     );
 }
@@ -267,11 +272,11 @@ fn a_chain_without_its_validator_is_found_beside_one_that_has_it() {
     let away = |it: &mut Status| it.validators[1].state = "dialling".into();
     one(
         |all| all.iter_mut().for_each(away),
-        &["Problem validator_away: chain d: its validator at noise://d"],
+        &["Problem validator_away: chain d: the node at noise://d"],
     );
-    one(|all| away(&mut all[2]), &["Warning validator_away: member 3: chain d"]);
+    one(|all| away(&mut all[2]), &["Warning validator_away: cosigner 3: chain d"]);
     let none = |all: &mut Vec<Status>| all.iter_mut().for_each(|it| it.validators.truncate(1));
-    one(none, &["Problem validator_away: chain d: no member has a [[validator]]"]);
+    one(none, &["Problem validator_away: chain d: no cosigner has a [[validator]]"]);
 }
 
 #[test]
@@ -322,7 +327,7 @@ fn refused_raw_bytes_name_the_setting() {
             all[1].chains[0].raw_refusal = from(json!({ "form": "celestia", "text": "reason" }));
         }
     };
-    let finding = "Warning raw_bytes_refused: chain c: member 2";
+    let finding = "Warning raw_bytes_refused: chain c: cosigner 2";
     one(refused("\"off\""), &[finding, "reason", "set raw_bytes = \"celestia\""]);
     one(refused("\"celestia\""), &[finding, "check that every cosigner has raw_bytes"]);
 }
@@ -352,7 +357,7 @@ fn an_rpc_is_silent_when_it_has_told_none_of_the_members_that_have_it() {
         }
     };
     finds(with(None), vec![], &[]);
-    one(with(Some("refused")), &["Warning rpc_silent", "http://n:1 does not tell (refused)"]);
+    one(with(Some("refused")), &["Warning rpc_silent", "http://n:1 are failing (refused)"]);
 }
 
 #[test]
@@ -373,11 +378,11 @@ fn a_finding_knows_since_when_it_lasts_and_how_many_votes_were_missed_since() {
     assert_eq!(at(601, true, &[(1, "absent"), (2, "signed")]).unwrap(), "for 0 s");
     assert_eq!(
         at(609, true, &[(2, "signed"), (3, "absent")]).unwrap(),
-        "for 8 s, 1 vote missed since"
+        "for 8 s, 1 vote missed in that time"
     );
     assert_eq!(
         at(901, true, &[(7, "absent"), (8, "signed")]).unwrap(),
-        "for 5 min, 2 votes missed since"
+        "for 5 min, 2 votes missed in that time"
     );
     assert_eq!(at(902, false, &[(8, "signed")]), None);
     assert_eq!(at(903, true, &[(8, "signed")]).unwrap(), "for 0 s");

@@ -123,7 +123,7 @@ impl Timeline {
     fn log_hindrance(&mut self, why: Option<&String>, now: u64) {
         let Some(why) = why else {
             if self.hindered.take().is_some_and(|open| open.logged.is_some()) {
-                info!("enough members can sign again");
+                info!("enough cosigners can sign again");
             }
             return;
         };

@@ -25,72 +25,83 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "cosigner_build_info",
             Gauge,
             &["version"],
-            "1, with the version of the program",
+            "Always 1. The label holds the version of the binary",
             |sample| vec![Row(vec![sample.status.version.clone()], Value::Number(1))],
         ),
         of_node(
             "cosigner_start_timestamp_seconds",
-            "When the process started, since the Unix epoch",
+            "Start time of the process, in seconds since the Unix epoch",
             |sample| Value::Real(Duration::from_millis(sample.started.0).as_secs_f64()),
         ),
-        of_node("cosigner_ready", "1 while /readyz says 200", |sample| flag(sample.status.ready)),
+        of_node("cosigner_ready", "1 while /readyz returns 200", |sample| {
+            flag(sample.status.ready)
+        }),
         metric(
             "cosigner_ready_state",
             Gauge,
             &["state"],
-            "1 for ready, or for each reason of /readyz why not",
+            "1 for the state ready, or for each reason code that /readyz is reporting",
             ready_states,
         ),
         metric(
             "cosigner_sign_requests",
             Counter,
             &["chain_id", "kind", "result"],
-            "Requests of this node's validators: signed, repeated, denied or failed",
+            "Signing requests from this cosigner's nodes, by result: signed, repeated, denied or \
+             failed",
             requests,
         ),
         metric(
             "cosigner_sign_denied",
             Counter,
             &["chain_id", "reason"],
-            "Requests that the double-sign rule denied, by its reason",
+            "Requests denied by double-sign protection, by reason",
             |sample| by_reason(sample, |stats| &stats.denied),
         ),
         metric(
             "cosigner_sign_duration_seconds",
             Histogram,
             &["chain_id", "kind", "phase"],
-            "Time of new signatures: total, from the request of a validator of this node to its answer; of what this node coordinated, order, until the first order, and shares, from there to the signature",
+            "Time to produce a new signature, by phase. total: from a request by this cosigner's \
+             node to the response. order: from the request to the first share request. shares: \
+             from there to the signature. order and shares cover only requests that this cosigner \
+             coordinated",
             durations,
         ),
         metric(
             "cosigner_sign_failed",
             Counter,
             &["chain_id", "reason"],
-            "Requests that were not signed, by what an operator would look at: no_quorum, disk, key, settings or late",
+            "Requests that could not be signed, by reason: no_quorum, disk, key, settings or late",
             |sample| by_reason(sample, |stats| &stats.failed),
         ),
         metric(
             "cosigner_missed_precommits",
             Counter,
             CHAIN,
-            "With rpc, blocks without this validator's precommit that this node has found; else heights for which none left in time, between two with one",
+            "Missed precommits. With rpc: blocks without this validator's precommit, as found by \
+             this cosigner. Without rpc: heights with no precommit sent in time, between two \
+             heights that had one",
             missed_precommits,
         ),
         metric(
             "cosigner_compared_blocks",
             Counter,
             &["chain_id", "precommit"],
-            "Blocks that this node has asked rpc for, by what they have of this validator: commit, nil, absent, not_in_set or unknown",
+            "Blocks that this cosigner requested from rpc, by this validator's precommit in them: \
+             commit, nil, absent, not_in_set or unknown",
             compared_blocks,
         ),
         of_chain(
             "cosigner_compared_height",
-            "Last height whose block a member has compared; absent without rpc",
+            "Height of the last block that any cosigner compared with the signed votes. Absent \
+             without rpc",
             |chain| chain.compared_height,
         ),
         of_chain(
             "cosigner_foreign_vote_height",
-            "Height of a vote of this key that the cluster did not make; 0 unless the key is suspended or such a vote was found lately",
+            "Height of a vote by this key that the cluster did not sign. 0 unless the key is \
+             suspended or such a vote was found recently",
             |chain| {
                 let check = &chain.chain_check;
                 chain
@@ -102,61 +113,65 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
         ),
         of_requests(
             "cosigner_missed_prevotes",
-            "Heights for which no prevote left, between two with one",
+            "Heights with no prevote sent, between two heights that had one",
             |stats| stats.kinds.get("prevote").map_or(0, |kind| kind.missed),
         ),
         metric(
             "cosigner_nil_votes",
             Counter,
             &["chain_id", "kind"],
-            "Votes for no block: the validator saw no proposal, or too few votes for it, in time",
+            "Nil votes. The node did not see a proposal, or enough votes for it, in time",
             nil_votes,
         ),
         of_requests(
             "cosigner_hedged_sets",
-            "Signing sets opened beyond the first of a request that this node coordinated",
+            "Additional signing sets opened after the first, for requests that this cosigner \
+             coordinated",
             |stats| stats.hedged_sets,
         ),
         of_requests(
             "cosigner_requests_by_deputies",
-            "Requests of this node's validators that a member which did not lead has answered",
+            "Requests from this cosigner's nodes that were coordinated by a cosigner other than \
+             the leader",
             |stats| stats.by_deputies,
         ),
         of_chain(
             "cosigner_signed_height",
-            "Height of the last new signature for a validator of this node",
+            "Height of the last new signature for this cosigner's nodes",
             |chain| chain.last_signed.as_ref().map(|last| last.height),
         ),
         of_chain(
             "cosigner_signed_round",
-            "Round of the last new signature for a validator of this node",
+            "Round of the last new signature for this cosigner's nodes",
             |chain| chain.last_signed.as_ref().map(|last| last.round.into()),
         ),
         metric(
             "cosigner_last_signed_timestamp_seconds",
             Gauge,
             &["chain_id", "kind"],
-            "When a validator of this node got its last new signature, since the Unix epoch",
+            "Time of the last new signature for this cosigner's nodes, in seconds since the Unix \
+             epoch",
             last_signed,
         ),
         of_chain(
             "cosigner_floor_height",
-            "Height of this node's watermark: nothing below is signed; absent while the key has never signed",
+            "Height of this cosigner's watermark, below which nothing is signed. Absent if the key \
+             has never signed",
             |chain| chain.watermark.map(|mark| mark.height),
         ),
-        of_chain("cosigner_floor_round", "Round of this node's watermark", |chain| {
+        of_chain("cosigner_floor_round", "Round of this cosigner's watermark", |chain| {
             chain.watermark.map(|mark| mark.round.into())
         }),
         of_chain(
             "cosigner_floor_step",
-            "Step of this node's watermark: 1 proposal, 2 prevote, 3 precommit",
+            "Step of this cosigner's watermark: 1 proposal, 2 prevote, 3 precommit",
             |chain| chain.watermark.map(|mark| mark.step.into()),
         ),
         metric(
             "cosigner_floor_persist_seconds",
             Histogram,
             CHAIN,
-            "Time of the watermark's synchronous writes",
+            "Duration of synchronous watermark writes",
             |sample| {
                 let writes = sample.writes.iter();
                 writes.map(|(chain, took)| row([chain], Value::Durations(*took))).collect()
@@ -164,71 +179,76 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
         ),
         of_chain(
             "cosigner_ceiling_height",
-            "Height above which nothing is signed; absent where none is set",
+            "Height above which nothing is signed. Absent if no ceiling is set",
             |chain| chain.ceiling,
         ),
         of_chain(
             "cosigner_nonces_ready",
-            "Nonce commitments at hand of the member that has fewest; absent where the key is whole",
+            "Nonce commitments available from the cosigner that has the fewest. Absent for a whole \
+             key",
             |chain| chain.nonces_ready.and_then(|count| i64::try_from(count).ok()),
         ),
         of_chain(
             "cosigner_key_ready",
-            "1 while this node can use the chain's whole key; absent where the key is split",
+            "1 while this cosigner can use the chain's whole key. Absent for a split key",
             |chain| chain.nonces_ready.is_none().then_some(chain.key_fault.is_none().into()),
         ),
         metric(
             "cosigner_key_fault",
             Gauge,
             &["chain_id", "cause"],
-            "1 while this node cannot use the chain's whole key, with the cause of /readyz",
+            "1 while this cosigner cannot use the chain's whole key. The cause is the same as in \
+             /readyz",
             key_faults,
         ),
-        of_peer("cosigner_peer_up", Gauge, "1 while the link to this member is up", |_, peer| {
+        of_peer("cosigner_peer_up", Gauge, "1 while the peer is connected", |_, peer| {
             Some(flag(peer.connected))
         }),
         of_peer(
             "cosigner_peer_rtt_seconds",
             Gauge,
-            "Round trip of the last ping of this member",
+            "Round-trip time of the last ping to the peer",
             |_, peer| peer.rtt_ms.map(|rtt| Value::Real(rtt / 1000.0)),
         ),
         of_peer(
             "cosigner_peer_lag_heights",
             Gauge,
-            "Heights that this member's watermark is behind this node's, of the chain where it is most",
+            "Number of heights by which the peer's watermark is behind this cosigner's, on the \
+             chain with the largest lag",
             |_, peer| peer.watermark_lag.map(Value::Number),
         ),
         of_peer(
             "cosigner_peer_bad_shares",
             Counter,
-            "Shares of this member that did not verify, in requests of this node's validators that it coordinated",
+            "Invalid signature shares from the peer, in requests from this cosigner's nodes that \
+             this cosigner coordinated",
             |sample, peer| Some(Value::Count(sample.request_stats.bad_shares(peer.id))),
         ),
         metric(
             "cosigner_member_faults",
             Counter,
             &["member", "kind"],
-            "What this member did wrong as seen from here, by the kinds of docs/members.md",
+            "Faults by another cosigner, as observed by this cosigner. See docs/reference/codes.md \
+             for the kinds",
             faults,
         ),
         of_node(
             "cosigner_members_connected",
-            "Members with a link that is up, this one included; 0 for a node alone",
+            "Connected cosigners, including this cosigner. 0 for a standalone signer",
             |sample| number(sample.status.members.iter().filter(|it| it.connected).count()),
         ),
         metric(
             "cosigner_finding",
             Gauge,
             &["finding", "level", "chain_id", "peer"],
-            "1 for each thing that is wrong, here or at the member named by peer, as /status has them",
+            "1 for each finding in /status. The peer label names the affected cosigner, if any",
             findings,
         ),
         metric(
             "cosigner_disk_free_bytes",
             Gauge,
             &[],
-            "What is left on the disk of the home",
+            "Free space on the disk that holds the home directory",
             |sample| {
                 sample
                     .status
@@ -241,7 +261,7 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
         of_peer(
             "cosigner_peer_clock_ahead_seconds",
             Gauge,
-            "How far this member's clock is ahead of this node's",
+            "How far the peer's clock is ahead of this cosigner's",
             |_, peer| {
                 let ahead = i32::try_from(peer.clock_ahead_ms?).ok()?;
                 Some(Value::Real(f64::from(ahead) / 1000.0))
@@ -251,61 +271,64 @@ pub(super) static TABLE: LazyLock<[Metric; 47]> = LazyLock::new(|| {
             "cosigner_role",
             Gauge,
             &["role"],
-            "1 for what this node is: single, leader, follower or candidate",
+            "1 for this cosigner's current role: single, leader, follower or candidate",
             |sample| ROLES.map(|role| row([role], flag(sample.status.role == role))).into(),
         ),
-        of_cluster("cosigner_raft_is_leader", "1 while this node leads", |sample| {
+        of_cluster("cosigner_raft_is_leader", "1 while this cosigner is the leader", |sample| {
             Some(flag(sample.status.is_leader))
         }),
         of_cluster(
             "cosigner_raft_leader",
-            "Number of the member that leads, 0 while none is known",
+            "Member ID of the leader, or 0 if no leader is known",
             |sample| Some(number(sample.status.leader_id.unwrap_or_default())),
         ),
-        of_cluster("cosigner_raft_term", "Raft's term: rises with each election", |sample| {
-            Some(number(sample.status.term))
-        }),
+        of_cluster(
+            "cosigner_raft_term",
+            "Current Raft term, which increases with each \
+            election",
+            |sample| Some(number(sample.status.term)),
+        ),
         of_cluster(
             "cosigner_raft_applied_index",
-            "Raft's newest log entry that is applied here",
+            "Index of the last Raft log entry that this cosigner applied",
             |sample| sample.status.raft_applied.map(number),
         ),
         of_validator(
             "cosigner_validator_connected",
             Gauge,
-            "1 while this validator has taken this node's connection",
+            "1 while the node has accepted this cosigner's connection",
             |validator| flag(validator.connected),
         ),
         metric(
             "cosigner_validators_connected",
             Gauge,
             CHAIN,
-            "Validators of this chain that have taken this node's connection",
+            "Nodes of the chain that have accepted this cosigner's connection",
             validators_connected,
         ),
         of_validator(
             "cosigner_validator_connects",
             Counter,
-            "How often this validator has taken this node's connection",
+            "Connections from this cosigner that the node has accepted",
             |validator| Value::Count(validator.connects),
         ),
         of_validator(
             "cosigner_validator_losses",
             Counter,
-            "How often a connection that this validator had taken was lost",
+            "Connections to the node that were lost after it had accepted them",
             |validator| Value::Count(validator.losses),
         ),
         metric(
             "cosigner_log_lines_lost",
             Counter,
             &[],
-            "Log lines that nobody read in time, or that could not be written",
+            "Log lines lost because the log output was blocked or could not be written",
             |_| vec![Row(vec![], Value::Count(lost_log_lines()))],
         ),
         of_validator(
             "cosigner_log_lines_left_out",
             Counter,
-            "Log lines about this validator that were left out because there were too many",
+            "Log lines about the node that were suppressed by rate limiting",
             |validator| Value::Count(validator.lines_left_out),
         ),
     ]

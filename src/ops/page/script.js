@@ -5,8 +5,8 @@
 
 const HEADLINES = {
   well: "All is well",
-  warning: "Votes are signed, but look at this",
-  problem: "Votes are not signed",
+  warning: "Signing, with warnings",
+  problem: "Votes are not being signed",
 };
 // What `explain` calls a vote, by how the strip shows it. Everything else is a missed vote.
 const KINDS = {
@@ -14,8 +14,8 @@ const KINDS = {
   forgotten: "unknown", not_reached: "unknown", not_in_set: "unknown", behind: "late",
 };
 const NAMES = {
-  missed: "missed", denied: "denied", late: "late", nil: "for no block",
-  unknown: "not due, or answered by a member that is away or was restarted",
+  missed: "missed", denied: "denied", late: "late", nil: "nil",
+  unknown: "not due, or handled by a cosigner that is offline or has restarted",
 };
 const STEPS = { 1: "proposal", 2: "prevote", 3: "precommit" };
 // Without news for this long, the node or the way to it is gone.
@@ -76,7 +76,7 @@ function chainNames(names) {
   return names.length > MAX_SHOWN_CHAINS ? `${names.length} chains` : list(names);
 }
 function members(ids) {
-  return `member${ids.length === 1 ? "" : "s"} ${list(ids.map(String))}`;
+  return `cosigner${ids.length === 1 ? "" : "s"} ${list(ids.map(String))}`;
 }
 function ms(value) {
   return `${value < 10 ? value.toFixed(1) : Math.round(value)} ms`;
@@ -116,10 +116,10 @@ function read(message) {
 
 function summary({ own, all }, margin) {
   if (!own) return "";
-  if (all.length === 1) return "This cosigner signs alone.";
+  if (all.length === 1) return "This is a standalone signer.";
   const there = `${all.filter((member) => member.connected).length} of ${all.length} cosigners are connected`;
   const needed = Math.max(...own.chains.map((chain) => chain.threshold));
-  return own.chains.length ? `${there}, ${needed} must sign${margin ? `: ${margin}` : ""}.` : `${there}.`;
+  return own.chains.length ? `${there}. The threshold is ${needed}${margin ? ` (${margin})` : ""}.` : `${there}.`;
 }
 
 // The way of a vote in words.
@@ -129,15 +129,15 @@ function way({ validators, leader, all }) {
     if (holder !== null) held.set(holder, [...new Set([...(held.get(holder) ?? []), chain])]);
   }
   const sentences = [...held].map(([holder, names]) => {
-    const asks = names.length === 1 ? `The validator of ${names[0]} asks` : `The validators of ${chainNames(names)} ask`;
+    const asks = names.length === 1 ? `The node of ${names[0]} sends requests to` : `The nodes of ${chainNames(names)} send requests to`;
     if (all.length === 1) return `${asks} this cosigner.`;
-    if (leader === null) return `${asks} member ${holder}. There is no leader now.`;
-    if (holder === leader) return `${asks} member ${holder}, which leads and has the others sign with it.`;
-    return `${asks} member ${holder}, which passes the vote on to member ${leader}, the leader.`;
+    if (leader === null) return `${asks} cosigner ${holder}. There is currently no leader.`;
+    if (holder === leader) return `${asks} cosigner ${holder}, which is the leader and coordinates signing.`;
+    return `${asks} cosigner ${holder}, which forwards them to the leader, cosigner ${leader}.`;
   });
   const free = validators.filter(({ holder }) => holder === null).map(({ address }) => address);
   if (free.length) sentences.push(`No cosigner is known to be connected to ${free.length > MAX_SHOWN_CHAINS ? `${free.length} nodes` : list(free)}.`);
-  return sentences.join(" ") || "No validator is configured.";
+  return sentences.join(" ") || "No node is configured.";
 }
 
 // Whom a member waits for before it may sign.
@@ -146,19 +146,19 @@ const missing = (member) => (member.status?.fence?.missing ?? []).map((other) =>
 function row(member, { validators, own }) {
   const holds = validators.filter((validator) => validator.holder === member.id).map(({ chain }) => chain);
   const waits = missing(member);
-  let [kind, state] = ["", member.leads ? "leads" : "follows"];
-  if (!member.connected) [kind, state] = ["away", "away"];
+  let [kind, state] = ["", member.leads ? "leader" : "follower"];
+  if (!member.connected) [kind, state] = ["away", "offline"];
   else if (member.proven === false) {
-    [kind, state] = ["waits", waits.length ? `waits for ${members(waits)}` : "may not sign yet"];
+    [kind, state] = ["waits", waits.length ? `waiting for ${members(waits)}` : "in state recovery"];
   }
   const told = [
-    holds.length ? `has the validator of ${chainNames([...new Set(holds)])}` : "",
+    holds.length ? `connected to the node of ${chainNames([...new Set(holds)])}` : "",
     member.connected && member.silent ? `no details: ${member.silent}` : "",
-    member.status && member.status.version !== own?.version ? `runs version ${member.status.version}` : "",
+    member.status && member.status.version !== own?.version ? `running version ${member.status.version}` : "",
   ].filter(Boolean).join(", ");
-  const distance = member.isMe ? "this one" : member.rtt_ms != null ? ms(member.rtt_ms) : "";
+  const distance = member.isMe ? "local" : member.rtt_ms != null ? ms(member.rtt_ms) : "";
   return html("div", { class: `member ${kind}`, role: "listitem" },
-    html("span", {}, `Member ${member.id}`), html("span", { class: "state" }, state),
+    html("span", {}, `Cosigner ${member.id}`), html("span", { class: "state" }, state),
     html("small", {}, [member.address, told].filter(Boolean).join(" · ")), html("small", { class: "state" }, distance));
 }
 
@@ -215,13 +215,13 @@ function drawing(view) {
       const count = validators.filter(({ holder }) => holder === member.id).length;
       lines.push(line(place, box, "way"));
       nodes.push(svg("rect", { x: box.x - 13, y: box.y - 13, width: 26, height: 26, rx: 5, class: "node" }));
-      nodes.push(label({ x: box.x, y: box.y + (place.y < y - 1 ? -25 : 27) }, count === 1 ? "validator" : `${count} validators`, "quiet"));
+      nodes.push(label({ x: box.x, y: box.y + (place.y < y - 1 ? -25 : 27) }, count === 1 ? "node" : `${count} nodes`, "quiet"));
     }
     const kind = !member.connected ? "away" : member.proven === false ? "waiting" : member.leads ? "leads" : "follows";
     nodes.push(svg("circle", { cx: place.x, cy: place.y, r: 19, class: `node ${kind}` }));
     nodes.push(label(place, String(member.id), "number"));
-    const word = { away: "away", waiting: "waits", leads: "leads", follows: "" }[kind];
-    const text = isAlone ? "" : [word, member.isMe ? "this one" : ""].filter(Boolean).join(", ");
+    const word = { away: "offline", waiting: "recovering", leads: "leader", follows: "" }[kind];
+    const text = isAlone ? "" : [word, member.isMe ? "local" : ""].filter(Boolean).join(", ");
     nodes.push(label({ x: place.x, y: place.y + (place.y < y - 1 ? -31 : 33) }, text, `halo of-${kind}`));
   }
   const bottom = Math.max(...[...places.values()].map((place) => place.y)) + 48;
@@ -309,11 +309,11 @@ function chain(id) {
       mark.style.top = `${100 - percent}%`;
       return mark;
     }));
-  const votes = html("div", { class: "votes", role: "group", "aria-label": `Votes of ${id}, the newest last` });
+  const votes = html("div", { class: "votes", role: "group", "aria-label": `Votes on ${id}, oldest first` });
   const ends = html("p", { class: "ends" });
   const legend = html("p", { class: "legend" });
   const story = html("div", { class: "story", "aria-live": "polite" },
-    html("p", { class: "hint" }, "Select a vote to read why it was signed, late or missed."));
+    html("p", { class: "hint" }, "Select a vote to see why it was signed, late or missed."));
   const older = html("button", { type: "button", "aria-label": "Older vote" }, "‹");
   const newer = html("button", { type: "button", "aria-label": "Newer vote" }, "›");
   const section = html("section", { class: "chain" }, html("header", {}, title, facts),
@@ -345,7 +345,7 @@ function showFacts({ id, address, watermark, key_state: state, ceiling, threshol
   const mark = watermark ? `watermark ${watermark.height}/${watermark.round}/${watermark.step}` : "never signed";
   const { newest, facts: place } = chain(id);
   const facts = state === "staged" ? ["staged"] : [mark, stateInWords(state, ceiling)];
-  if (of > 1) facts.push(`${threshold} of ${of} sign`);
+  if (of > 1) facts.push(`threshold ${threshold}-of-${of}`);
   if (compared) facts.push(`blocks compared up to ${compared}`);
   if (newest) facts.unshift(`last vote ${ago(newest, now)}`);
   if (denied) facts.push(`last denied ${denied.height}, ${ago(denied.at * 1000, now)} (${denied.reason})`);
@@ -401,12 +401,12 @@ function showLegend(here, votes) {
   const count = (kind) => votes.filter((vote) => kindOf(vote) === kind).length;
   const times = votes.map((vote) => vote.took_us).filter((took) => took !== null).sort((a, b) => a - b);
   const usual = times.length
-    ? `, usually within ${ms(times[times.length >> 1] / 1000)}, the longest took ${ms(times.at(-1) / 1000)}` : "";
+    ? `, median ${ms(times[times.length >> 1] / 1000)}, slowest ${ms(times.at(-1) / 1000)}` : "";
   const marks = Object.entries(NAMES).filter(([kind]) => count(kind)).map(([kind, name]) =>
     html("span", {}, html("span", { class: `vote mark ${kind}` }), `${count(kind)} ${name}`));
   const known = votes.length - count("unknown");
   const signed = known - count("missed") - count("denied");
-  show(here.legend, votes.length ? html("span", {}, `${signed} of ${known} votes signed${usual}`) : "No vote yet",
+  show(here.legend, votes.length ? html("span", {}, `${signed} of ${known} votes signed${usual}`) : "No votes yet",
     html("span", { class: "marks" }, marks));
   const shown = visible(here);
   const ends = new Set([shown[0], shown.at(-1)].filter(Boolean));
@@ -452,7 +452,7 @@ async function explain(here, height) {
     const isOpen = here.story.querySelector("details")?.open;
     told = answer.ok ? story(await answer.json(), isOpen) : [html("p", {}, await answer.text())];
   } catch {
-    told = [html("p", {}, "The node does not answer.")];
+    told = [html("p", {}, "The cosigner is not responding.")];
   }
   if (here.selected === height) show(here.story, told);
 }
@@ -460,14 +460,14 @@ async function explain(here, height) {
 // As `cosigner explain` tells it: the verdict, then what each member did.
 function story({ height, text, members: parts }, isOpen) {
   const lines = parts.flatMap(({ member, events, unreachable }) => unreachable
-    ? [{ at: Infinity, time: "", text: `no answer: ${unreachable}` }]
+    ? [{ at: Infinity, time: "", text: `no response: ${unreachable}` }]
     : events.map((event) => ({
-      at: event.at, time: clock(event.at), text: `member ${member}, ${STEPS[event.step]} of round ${event.round}: ${deed(event)}`,
+      at: event.at, time: clock(event.at), text: `cosigner ${member}, ${STEPS[event.step]} of round ${event.round}: ${deed(event)}`,
     })));
   lines.sort((one, other) => one.at - other.at);
   return [
     html("p", {}, html("strong", {}, `Height ${height}: `), typed(text)),
-    html("details", isOpen ? { open: "" } : {}, html("summary", {}, "What each member did"),
+    html("details", isOpen ? { open: "" } : {}, html("summary", {}, "What each cosigner did"),
       html("ol", {}, lines.map(({ time, text: line }) => html("li", {}, html("time", {}, time), line)))),
   ];
 }
@@ -476,15 +476,15 @@ function deed({ answered, coordinated, written }) {
   const took = (micros) => ms(micros / 1000);
   if (answered) {
     const { outcome, reason, nil, took_us: total, coordinator } = answered;
-    return `its validator asked: ${outcome.replaceAll("_", " ")}${nil ? " for no block" : ""}${reason ? ` (${reason})` : ""} `
-      + `after ${took(total)}, coordinated by member ${coordinator}`;
+    return `request from its node: ${outcome.replaceAll("_", " ")}${nil ? " (nil vote)" : ""}${reason ? ` (${reason})` : ""} `
+      + `after ${took(total)}, coordinated by cosigner ${coordinator}`;
   }
   if (coordinated) {
     const answers = coordinated.answers.map(({ member, after_us: after, refused }) =>
-      `member ${member} ${after == null ? "gave no answer" : `answered after ${took(after)}`}${refused ? ` (${refused})` : ""}`);
-    return `coordinated; ${answers.join(", ") || "asked no member"}`;
+      `cosigner ${member} ${after == null ? "did not respond" : `responded after ${took(after)}`}${refused ? ` (${refused})` : ""}`);
+    return `coordinated; ${answers.join(", ") || "sent no requests"}`;
   }
-  return written ? `watermark on disk after ${took(written.took_us)}` : "";
+  return written ? `watermark written in ${took(written.took_us)}` : "";
 }
 
 // ---- the stream -------------------------------------------------------------------------------------
@@ -508,12 +508,12 @@ function lost() {
   source?.close();
   source = null;
   document.body.className = "gone";
-  show(byId("headline"), "This cosigner does not answer");
-  show(byId("summary"), seen ? `Since ${seen} UTC. Everything below is from then.` : "");
-  showFindings([html("li", { class: "problem" }, html("strong", {}, "The page tries again by itself"),
-    sentence("if that lasts, run `systemctl status cosigner` on its machine, or look at the page of another member"))]);
-  show(byId("link"), "trying again");
-  sign("gone", "No answer – cosigner");
+  show(byId("headline"), "This cosigner is not responding");
+  show(byId("summary"), seen ? `The data below was last updated at ${seen} UTC.` : "");
+  showFindings([html("li", { class: "problem" }, html("strong", {}, "Reconnecting automatically"),
+    sentence("if this persists, run `systemctl status cosigner` on its machine, or open the status page of another cosigner"))]);
+  show(byId("link"), "reconnecting");
+  sign("gone", "Not responding – cosigner");
 }
 
 // Also after a break that no socket has noticed. A page that nobody sees asks for nothing.

@@ -54,8 +54,8 @@ impl Finding {
         };
         match self.missed_votes {
             0 => age,
-            1 => format!("{age}, 1 vote missed since"),
-            missed => format!("{age}, {missed} votes missed since"),
+            1 => format!("{age}, 1 vote missed in that time"),
+            missed => format!("{age}, {missed} votes missed in that time"),
         }
     }
 }

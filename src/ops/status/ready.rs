@@ -212,11 +212,11 @@ impl Status {
     pub fn margin(&self) -> Option<String> {
         Some(match self.can_lose()? {
             _ if self.members.is_empty() => {
-                "this cosigner signs alone: no other one takes its place".to_owned()
+                "this is a standalone signer, with no failover".to_owned()
             }
-            0 => "the cluster can lose no member".to_owned(),
-            1 => "the cluster can lose 1 member".to_owned(),
-            spare => format!("the cluster can lose {spare} members"),
+            0 => "no redundancy left".to_owned(),
+            1 => "the cluster can lose 1 cosigner".to_owned(),
+            spare => format!("the cluster can lose {spare} cosigners"),
         })
     }
 
@@ -258,22 +258,24 @@ impl Status {
     fn waits_for(&self, fence: &RecoveryStatus) -> String {
         let RecoveryStatus { needed, answered, missing, failed } = fence;
         if *failed {
-            return "what it found could not be written; see the log".to_owned();
+            return "the recovered state could not be written. Check the log".to_owned();
         }
         if missing.is_empty() {
-            return "enough have answered, what they say is being written; if that lasts, see the log".to_owned();
+            return "enough cosigners have responded, and the recovered state is being written. If \
+                    this persists, check the log".to_owned();
         }
         let one = |missing: &MissingStatus| match &missing.why {
-            Some(why) => format!("member {} ({why})", missing.id),
-            None => format!("member {}", missing.id),
+            Some(why) => format!("cosigner {} ({why})", missing.id),
+            None => format!("cosigner {}", missing.id),
         };
         let names: Vec<String> = missing.iter().map(one).collect();
-        let remedy = self.refusals().unwrap_or_else(|| "start what is down".to_owned());
+        let remedy =
+            self.refusals().unwrap_or_else(|| "start any cosigner that is offline".to_owned());
         // While holders change, or answers disagree, all that are named must answer.
         let needed =
             if answered.len() < *needed { *needed } else { answered.len() + missing.len() };
         format!(
-            "{} of {needed} answers, waiting for {}; {remedy}",
+            "{} of {needed} responses received, waiting for {}; {remedy}",
             answered.len(),
             names.join(", ")
         )
@@ -284,7 +286,7 @@ impl Status {
         let away = self.members.iter().filter(|member| !member.connected);
         let why = |member: &MemberStatus| match &member.refusal {
             Some(refusal) => format!("{}: {}", refusal.text, refusal.remedy),
-            None => format!("member {} is down or cannot be reached: start it", member.id),
+            None => format!("cosigner {} is offline or unreachable: start it", member.id),
         };
         let all = || away.clone().map(why).collect::<Vec<_>>().join("; ");
         away.clone().any(|member| member.refusal.is_some()).then(all)

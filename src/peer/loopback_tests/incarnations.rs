@@ -76,11 +76,11 @@ async fn a_forged_incarnation_ends_the_stream() {
     for (message, reason) in [
         (
             Message::AskRecovery(signed_incarnation(&world, 3, 1, 9)),
-            "is signed under the certificate",
+            "is signed with the unknown certificate",
         ),
-        (not_its_own, "member 1 asks for the state recovery of member 2"),
-        (Message::Superseded(forged.clone()), "is signed under the certificate"),
-        (refusal(forged), "is signed under the certificate"),
+        (not_its_own, "cosigner 1 requested state recovery for cosigner 2"),
+        (Message::Superseded(forged.clone()), "is signed with the unknown certificate"),
+        (refusal(forged), "is signed with the unknown certificate"),
         (stranger, "which is not in the member list"),
     ] {
         let mut one = Puppet::greet(&world.usual(1), 2).await;

@@ -30,8 +30,8 @@ async fn two_members_exchange_messages_in_both_directions() {
         assert_eq!((peer, link, message), (id(1), to_one.id, Message::Ping(number)));
     }
     to_one.close();
-    assert_eq!(two.down().await, (id(1), to_one.id, "closed here".to_owned()));
-    assert_eq!(one.down().await, (id(2), to_two.id, "closed here".to_owned()));
+    assert_eq!(two.down().await, (id(1), to_one.id, "the connection was closed".to_owned()));
+    assert_eq!(one.down().await, (id(2), to_two.id, "the connection was closed".to_owned()));
     assert_eq!(to_one.send(Message::Ping(1)), Err(LinkError::Closed(id(1))));
 }
 
@@ -91,7 +91,7 @@ async fn another_member_list_is_refused_and_the_side_that_is_behind_is_named() {
     let (one, two) = (world.cluster(1, 2), world.cluster(2, 3));
     let (one, two) = (world.setup(1, one), world.setup(2, two));
     let (text, status) = mismatch(one, two, &mut world).await;
-    assert!(text.starts_with("member 1 is out of date: it has edition 1 "), "{text}");
+    assert!(text.starts_with("cosigner 1 is out of date: it has membership version 1,"), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
 }
 
@@ -101,7 +101,7 @@ async fn another_split_is_refused_as_such() {
     let (one, two) = (world.cluster(4, 2), world.cluster(4, 3));
     let (one, two) = (world.setup(1, one), world.setup(2, two));
     let (text, status) = mismatch(one, two, &mut world).await;
-    assert!(text.starts_with("members 1 and 2 come from different splits"), "{text}");
+    assert!(text.starts_with("cosigners 1 and 2 come from different key splits"), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
 }
 
@@ -111,7 +111,7 @@ async fn another_protocol_is_refused_and_the_side_that_is_behind_is_named() {
     let (mut one, two) = (world.usual(1), world.usual(2));
     one.hello.protocol = PROTOCOL + 1;
     let (text, status) = mismatch(one, two, &mut world).await;
-    let expected = format!("member 2 is out of date: it speaks protocol {PROTOCOL}");
+    let expected = format!("cosigner 2 is out of date: it speaks protocol {PROTOCOL}");
     assert!(text.starts_with(&expected), "{text}");
     assert_eq!((status.code(), status.message()), (Code::FailedPrecondition, text.as_str()));
 }
@@ -157,7 +157,7 @@ async fn nonsense_ends_the_link_with_the_reason() {
     one.send.send(wire::encode_hello(&setup.hello)).await.unwrap();
     assert_eq!(two.message().await.2, Message::Ping(1));
     let (_, _, reason) = two.down().await;
-    assert_eq!(reason, format!("it sent a malformed message: {}", WireError::Hello));
+    assert_eq!(reason, format!("the peer sent a malformed message: {}", WireError::Hello));
     let status = one.end().await;
     assert_eq!((status.code(), status.message()), (Code::InvalidArgument, reason.as_str()));
 }

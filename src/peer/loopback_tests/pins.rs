@@ -82,8 +82,8 @@ async fn a_member_at_another_members_address_is_not_taken_for_it() {
     let [shown, pinned] = [2, 1].map(|index: usize| world.identities[index].pin());
     let address = &world.addresses[2];
     let expected = format!(
-        "{address} is not the member: it shows the certificate {shown}, expected is {pinned}; that is member 3: correct \
-         the address of member 2"
+        "{address} failed the TLS handshake: the peer presented certificate {shown}, expected \
+         {pinned}. That certificate belongs to cosigner 3. Correct the address of cosigner 2"
     );
     assert_eq!(refused, expected);
 }
@@ -109,7 +109,7 @@ async fn the_higher_member_does_not_dial_the_lower() {
     let refused = Puppet::connect(&two, 1, vec![wire::encode_hello(&two.hello)]).await;
     let status = refused.err().unwrap();
     assert_eq!(status.code(), Code::FailedPrecondition);
-    assert_eq!(status.message(), "member 1 dials member 2, not the other way round");
+    assert_eq!(status.message(), "cosigner 1 must dial cosigner 2, not the other way round");
     assert!(one.events.try_recv().is_err());
 }
 

@@ -33,7 +33,8 @@ enum Secret {
 pub enum IdentityError {
     /// Not the file that CometBFT writes. Without serde's words, which quote what they found.
     #[error(
-        "not an identity (line {line}, column {column}): it looks like CometBFT's node_key.json, \
+        "not a valid identity file (line {line}, column {column}). Expected the format of \
+         CometBFT's node_key.json: \
          {{\"priv_key\":{{\"type\":\"tendermint/PrivKeyEd25519\",\"value\":\"…\"}}}}"
     )]
     Json {
@@ -43,16 +44,16 @@ pub enum IdentityError {
         column: usize,
     },
     /// A key of another kind.
-    #[error("its key is of type {0:?}; {ED25519:?} and {SECP256K1:?} can be used")]
+    #[error("the key type {0:?} is not supported. Use {ED25519:?} or {SECP256K1:?}")]
     Type(String),
     /// Not base64, cut, or no key.
-    #[error("the value of its priv_key is not {0} bytes of a key in base64: the file is damaged")]
+    #[error("the file is damaged: priv_key is not a base64-encoded key of {0} bytes")]
     Encoding(usize),
     /// The second half of the private key is not the public key of the first.
-    #[error("the two halves of its priv_key do not belong together: the file is damaged")]
+    #[error("the file is damaged: the private and public halves of priv_key do not match")]
     Halves,
     /// The system gives no random bytes.
-    #[error("no random bytes for an identity: {0}")]
+    #[error("cannot get random bytes for an identity: {0}")]
     Random(getrandom::Error),
 }
 

@@ -39,26 +39,26 @@ pub enum PeerIdError {
     )]
     Encoding,
     /// A CID of something else.
-    #[error("it is a CID, but not one of a libp2p key")]
+    #[error("it is a CID, but not for a libp2p key")]
     Codec,
     /// The hash of a key, from which no key can be learnt.
-    #[error("it is the hash of a key (Qm…), as RSA keys have it; {KINDS}")]
+    #[error("it is a hashed key (Qm…), as used for RSA, but {KINDS}")]
     Hashed,
     /// The length of the multihash is not that of its content.
-    #[error("it is cut off, or too long")]
+    #[error("it is truncated or too long")]
     Length,
     /// A key of another kind.
-    #[error("its key is {}; {KINDS}", kind(*.0))]
+    #[error("its key is {}, but {KINDS}", kind(*.0))]
     KeyType(u8),
     /// Not a key in the one form that libp2p writes.
-    #[error("its key is not in the form that libp2p writes")]
+    #[error("its key is not in libp2p's encoding")]
     KeyForm,
     /// A key for which anybody can sign, or which can be written in two ways.
     #[error("its key is not a canonical point of large order")]
     Key,
 }
 
-const KINDS: &str = "only Ed25519 (12D3KooW…) and secp256k1 (16Uiu2…) can be used";
+const KINDS: &str = "only Ed25519 (12D3KooW…) and secp256k1 (16Uiu2…) are supported";
 
 fn kind(number: u8) -> String {
     match number {

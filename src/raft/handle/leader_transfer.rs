@@ -103,10 +103,14 @@ impl Raft {
         for id in candidates(&metrics, to)? {
             match self.ask(id, heartbeat(metrics.vote)).await {
                 Ok(RaftReply::Append(AppendEntriesResponse::Success)) => return Ok(id),
-                Ok(_) => reasons.push(format!("member {} follows another leader", id.member())),
+                Ok(_) => reasons
+                    .push(format!("cosigner {} is following a different leader", id.member())),
                 // A node in state recovery has not started Raft, and answers with no bytes.
                 Err(CallError::Encoding(_)) => {
-                    reasons.push(format!("member {} takes no part in elections yet", id.member()));
+                    reasons.push(format!(
+                        "cosigner {} is not taking part in elections yet",
+                        id.member()
+                    ));
                 }
                 Err(why) => reasons.push(why.to_string()),
             }
@@ -131,7 +135,9 @@ impl Raft {
     async fn ask_to_stand(&self, successor: RaftId) {
         let vote = self.shared.core.metrics().borrow().vote;
         if let Err(why) = self.ask(successor, Request::Stand(vote)).await {
-            warn!(%why, "the successor does not stand for election: any other member may become the leader");
+            warn!(%why,
+                "the chosen successor did not start an election. Any other cosigner may become the \
+                 leader");
         }
     }
 
@@ -146,7 +152,7 @@ impl Raft {
         };
         match timeout(waited, next).await {
             Ok(Ok(Some(leader))) if leader != self.shared.id.member() => Ok(leader),
-            Ok(Err(_)) => Err(stopped("it was shut down meanwhile")),
+            Ok(Err(_)) => Err(stopped("it was shut down during the leadership transfer")),
             Ok(Ok(_)) | Err(_) => Err(RaftError::NotSucceeded { waited }),
         }
     }

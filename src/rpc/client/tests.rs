@@ -99,7 +99,7 @@ async fn an_invalid_answer_is_named_without_the_secrets_of_the_url() {
     let replies: [(Replier, &str); 7] = [
         (|_| Reply::new(200, "<html>"), "not a JSON object"),
         (|_| Reply::new(200, r#"{"result":{}}"#), "latest_block_height"),
-        (|_| Reply::result(&status("d")), "one of chain d"),
+        (|_| Reply::result(&status("d")), "a different chain (d)"),
         (|path| Reply::error(&format!("busy with {path}")), "busy with /…/status"),
         (|path| Reply::new(404, path), "HTTP 404"),
         (|_| Reply::new(200, " ".repeat(9 << 20)), "has more than 8388608 bytes"),

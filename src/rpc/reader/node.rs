@@ -53,7 +53,7 @@ impl Node {
         let open_vote = open.and_then(|(vote, _)| match vote {
             Some(vote) if vote.height.get() > status.latest.saturating_add(MAX_LAG_BLOCKS) => {
                 Err(RpcError::Failed(format!(
-                    "its node is at height {}, but shows a vote at {vote}",
+                    "the node is at height {}, but reports a vote at {vote}",
                     status.latest
                 )))
             }
@@ -71,9 +71,9 @@ impl Node {
     pub fn check_reached(&self, height: i64) -> Result<(), RpcError> {
         let latest = self.status.latest;
         let why = if latest < height {
-            format!("its node is at height {latest}, and the chain has reached {height}")
+            format!("the node is at height {latest}, but the chain has reached {height}")
         } else if self.status.is_catching_up {
-            format!("its node is still catching up, at height {latest}")
+            format!("the node is still catching up, at height {latest}")
         } else {
             return Ok(());
         };

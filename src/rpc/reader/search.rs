@@ -64,8 +64,9 @@ async fn vote_after(node: &Node, last: Hrs, searched: i64) -> Result<LaterVote, 
             continue;
         }
         let place = Height::new(height).ok().zip(commit.round);
-        let (height, round) =
-            place.ok_or_else(|| RpcError::Failed("a commit has no round".to_owned()))?;
+        let (height, round) = place.ok_or_else(|| {
+            RpcError::Failed("the node returned a commit without a round".to_owned())
+        })?;
         let at = Hrs { height, round, step: Step::Precommit };
         if at > last {
             return Ok(LaterVote::InBlock(at));

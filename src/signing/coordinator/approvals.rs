@@ -49,7 +49,7 @@ impl Coordinator {
         // This member must approve too. A request of its own validator can wait for more members. A
         // forwarded one is returned, because its sender can ask others.
         if !asked.contains_key(&me) && (is_enough || session.is_forwarded()) {
-            let why = "its disk is not proven to be current yet";
+            let why = "its state recovery has not completed yet";
             return self.end_as_unavailable(chain, previous, why);
         }
         if !is_enough || session.trace.sets >= MOST_SESSIONS {
@@ -121,11 +121,7 @@ impl Coordinator {
             return self.open_session(chain, id, now);
         }
         self.member_table.suspect(me, now);
-        self.end_as_unavailable(
-            chain,
-            id,
-            "its own watermark was not written in time: the disk is slow",
-        );
+        self.end_as_unavailable(chain, id, "its disk is too slow to write the watermark in time");
     }
 
     /// Ends a session that another member may be able to complete.
@@ -145,7 +141,7 @@ impl Coordinator {
         if member == self.member_table.me() {
             // This member may not use the key without its own approval, so a new session would not
             // help.
-            let why = "its own watermark or settings forbid the grant";
+            let why = "its own watermark or settings do not allow the request";
             return self.end_as_unavailable(chain, id, why);
         }
         let Some(session) = find(&mut self.chain_queues, chain, id) else { return };
@@ -176,7 +172,7 @@ impl Coordinator {
             None => set.add(member, id, &approval),
         };
         if let Err(why) = counted {
-            debug!(%chain, %member, %why, "an approval does not count");
+            debug!(%chain, %member, %why, "ignoring an invalid approval");
             open.set = Some(set);
             self.actions.push(Action::Blame { member, kind: Misbehaviour::WrongApproval });
             self.lost_approval(chain, id, member, present.now);
@@ -218,7 +214,8 @@ impl Coordinator {
         let known = queue.settled.as_ref().map(|settled| settled.fields().hrs());
         let is_news = waited.is_empty() && known.is_none_or(|known| known < hrs);
         if let (true, Some(verified)) = (is_news, verified) {
-            debug!(%chain, %hrs, "the key has signed after its request ended; keeping the signature for a repeat");
+            debug!(%chain, %hrs, "the signature arrived after the request ended; keeping it in \
+                case the node retries");
             self.actions.push(Action::Settle(verified::settled(&key, verified)));
             self.learn(chain, verified.clone());
         }

@@ -9,7 +9,7 @@ use crate::protocol::{Misbehaviour, Outcome, SessionId, Signed, Verdict};
 use crate::signing::engine::io::Effect;
 use crate::signing::request_trace::RequestTrace;
 use crate::signing::verified;
-use crate::types::{ChainId, MemberId};
+use crate::types::{ChainId, MemberId, name_members};
 use cosigner_core::verified::Verified;
 
 impl Coordinator {
@@ -118,7 +118,7 @@ impl Coordinator {
         for request in expired {
             let trace = RequestTrace::of(chain, &request.fields, request.received);
             let outcome = Ok(Verdict::NotNow(
-                "no quorum: too few members have reported what they signed before".to_owned(),
+                "no quorum: too few cosigners have reported their last sign state".to_owned(),
             ));
             self.finish(request.origin, outcome, trace);
         }
@@ -189,15 +189,14 @@ impl Coordinator {
 
 fn not_in_time(session: &SigningSession) -> String {
     if session.approvals.as_ref().is_some_and(|approvals| approvals.set.is_none()) {
-        return "the key has not answered in time".to_owned();
+        return "the key's backend did not answer in time".to_owned();
     }
     if session.trace.sets == 0 {
-        return "no quorum: too few members can be reached".to_owned();
+        return "no quorum: too few cosigners are reachable".to_owned();
     }
     let late = session.late();
     if late.is_empty() {
-        return "no quorum: too few members could sign".to_owned();
+        return "no quorum: too few cosigners could sign".to_owned();
     }
-    let late: Vec<String> = late.iter().map(ToString::to_string).collect();
-    format!("no quorum in time; no answer from member {}", late.join(", "))
+    format!("no quorum in time: no answer from {}", name_members(&late))
 }

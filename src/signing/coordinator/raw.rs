@@ -19,7 +19,7 @@ use crate::protocol::{
 };
 use crate::signing::engine::io::Effect;
 use crate::signing::task::{Sum, Summed, Task};
-use crate::types::{Line, LineLimit, MemberId, Signature};
+use crate::types::{Line, LineLimit, MemberId, Signature, name_members};
 use cosigner_core::participant::POOL_TARGET;
 
 /// Most requests of one chain that are signed at a time. Further ones are answered "ask again".
@@ -55,13 +55,13 @@ impl Coordinator {
         };
         // I8: only a proven member gives shares of raw bytes, and the same holds for a whole key.
         if key.is_whole() && !present.own.is_state_current() {
-            let why = "this member's disk is not proven to be current yet".to_owned();
+            let why = "this cosigner's state recovery has not completed yet".to_owned();
             return self.end_raw(&request, RawVerdict::NotNow(why));
         }
         // Raw bytes must not crowd out votes, and a backend refuses messages that are too long.
         let running = self.raw.sessions.iter().filter(|session| session.key.chain == request.chain);
         if running.count() >= MOST_AT_A_TIME {
-            let why = "too many requests for raw bytes at a time".to_owned();
+            let why = "too many concurrent requests for raw bytes".to_owned();
             return self.end_raw(&request, RawVerdict::NotNow(why));
         }
         let limit = key.message_limit().unwrap_or(usize::MAX);
@@ -150,12 +150,12 @@ impl Coordinator {
         let Some(session) = self.raw_signing_session(id) else { return };
         let spare = session.key.threshold.n() - session.key.threshold.t();
         let reasons =
-            session.refusals.iter().map(|(member, why)| format!("member {member}: {why}"));
+            session.refusals.iter().map(|(member, why)| format!("cosigner {member}: {why}"));
         let verdict = if session.refusals.len() > usize::from(spare) {
             RawVerdict::Refused(reasons.collect::<Vec<_>>().join("; "))
         } else {
             RawVerdict::NotNow(
-                "no quorum for raw bytes: too few members or nonces are available".into(),
+                "no quorum for raw bytes: too few cosigners or nonces are available".into(),
             )
         };
         let has_nonces = session.key.has_nonces();
@@ -188,7 +188,7 @@ impl Coordinator {
                 if session.lose(member, &sets) {
                     session.excluded.insert(member);
                     session.refusals.insert(member, why.clone());
-                    self.log_raw(member, &format!("refuses raw bytes: {why}"), present.now);
+                    self.log_raw(member, &format!("refused to sign raw bytes: {why}"), present.now);
                 }
             }
             RawAnswerBody::Failed(failure) => {
@@ -283,7 +283,7 @@ impl Coordinator {
     fn log_raw(&mut self, member: MemberId, what: &str, now: Instant) {
         let fresh = || LineLimit::new(1, LOG_EVERY);
         if self.raw.log_limits.entry(member).or_insert_with(fresh).line(now) == Line::Write {
-            warn!(%member, "a member {what}");
+            warn!(%member, "a cosigner {what}");
         }
     }
 
@@ -406,6 +406,5 @@ fn no_answer(session: &RawSigningSession) -> String {
     if session.key.is_whole() {
         return "the key is busy, or its backend is slow".to_owned();
     }
-    let late: Vec<String> = session.late().iter().map(ToString::to_string).collect();
-    format!("no quorum for raw bytes in time; no answer from member {}", late.join(", "))
+    format!("no quorum for raw bytes in time: no answer from {}", name_members(&session.late()))
 }

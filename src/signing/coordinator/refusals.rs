@@ -97,7 +97,7 @@ impl Coordinator {
             Failure::Busy => return self.busy(chain, id, member, sets, present.now),
             _ => {
                 if self.may_log(member, failure, present.now) {
-                    warn!(%chain, %member, ?failure, "a member could not sign");
+                    warn!(%chain, %member, ?failure, "a cosigner could not sign");
                 }
             }
         }
@@ -188,7 +188,8 @@ impl Coordinator {
             warn!(
                 %chain,
                 %member,
-                "a member has other shares of this key; run `cosigner reshare` on a member whose votes are signed"
+                "a cosigner has a different share generation of this key. Run `cosigner reshare` \
+                 on a cosigner that is signing votes"
             );
         }
         is_former
@@ -230,7 +231,8 @@ impl Coordinator {
             && queue.absent.insert(member)
             && self.may_log(member, Failure::UnknownKey, now)
         {
-            warn!(%chain, %member, "a member does not serve this chain; the others sign without it");
+            warn!(%chain, %member, "a cosigner is not serving this chain; the others are signing \
+                without it");
         }
     }
 }

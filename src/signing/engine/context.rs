@@ -20,19 +20,21 @@ use cosigner_core::key::ChainKey;
 use cosigner_core::participant::{Caller, Participant, RawReadyResponse, ReadyResponse};
 
 /// Why a member cannot sign whose shares were renewed without it, as after a restore of its `keys/`.
-const FORMER_SHARE: &str =
-    "its share does not fit those of the others: run `cosigner reshare` on another cosigner";
+const FORMER_SHARE: &str = "its share does not match the other cosigners' shares: run \
+    `cosigner reshare` on another cosigner";
 
 /// The same for one whose settings and member list are from before its key was split.
-const FORMER_KEY: &str = "its key was split since, and signs no more as a whole: destroy the key's file, and put back the \
-    cosigner.toml, cluster.toml and keys/ that have the share, or use `cosigner member replace`";
+const FORMER_KEY: &str = "it still uses the whole key, which has since been split: destroy the \
+    whole key's file. Then restore the cosigner.toml, cluster.toml and keys/ that contain the \
+    share, or replace the cosigner (see docs/membership.md)";
 
-const HANDED_OVER_ONLY_HERE: &str = "it counts the chain as another signer's, and other members do not: if the chain is being handed over, stop \
-     those, too. If its other signer has stopped for good, run `cosigner approve` on this member, or `cosigner begin --state-height H` \
-     with a height that the chain has not reached";
+const HANDED_OVER_ONLY_HERE: &str = "it has the chain marked as another signer's, but other \
+    cosigners do not: if you are handing the chain over, stop those cosigners too. If the other \
+    signer is permanently stopped, run `cosigner approve` on the affected cosigner, or \
+    `cosigner begin --state-height H` with a height that the chain has not reached";
 
 const SUSPENDED_ONLY_HERE: &str =
-    "its key is suspended, and that of other members is not: run `cosigner resume`";
+    "its key is suspended while other cosigners are active: run `cosigner resume`";
 
 /// One node as every part of its engine sees it.
 pub(crate) struct Context {
@@ -296,7 +298,8 @@ impl Context {
     /// Why this member takes part in no signature of a chain that it serves, whoever coordinates, and what to do.
     fn own_inability(&self, chain: &ChainId) -> Option<String> {
         if self.participant.has_stopped(chain) {
-            let why = "its watermark could not be written: repair its disk or make room on it, then restart it";
+            let why = "its watermark could not be written: repair its disk or free up space, then \
+                restart the cosigner";
             return Some(why.to_owned());
         }
         let is_over = self.participant.is_over(chain);

@@ -54,9 +54,9 @@ fn log(member: MemberId, kind: Misbehaviour, left_out: u64) {
     let left_out = (left_out > 0).then_some(left_out);
     let name = kind.name();
     if kind.is_common() {
-        info!(%member, kind = name, left_out, "member {member}: {kind}");
+        info!(%member, kind = name, left_out, "cosigner {member}: {kind}");
     } else {
-        warn!(%member, kind = name, left_out, "member {member} misbehaves: {kind}");
+        warn!(%member, kind = name, left_out, "cosigner {member} misbehaves: {kind}");
     }
 }
 
@@ -141,7 +141,7 @@ mod tests {
         let text = String::from_utf8(lines.0.lock().unwrap().clone()).unwrap();
         let of_two: Vec<&str> = text
             .lines()
-            .filter(|it| it.contains("member 2") && it.contains("wrong_share"))
+            .filter(|it| it.contains("cosigner 2") && it.contains("wrong_share"))
             .collect();
         assert_eq!(of_two.len(), 2, "{text}");
         assert!(of_two[0].contains("WARN") && !of_two[0].contains("left_out"), "{text}");

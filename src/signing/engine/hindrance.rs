@@ -55,7 +55,8 @@ impl fmt::Display for Hindrance {
             let (names, are) = (name_members(unproven), is_or_are(unproven));
             parts.push(format!("{names} {are} up but may not sign until {whose}"));
         }
-        let each = unable.iter().map(|(member, why)| format!("member {member} cannot sign: {why}"));
+        let each =
+            unable.iter().map(|(member, why)| format!("cosigner {member} cannot sign: {why}"));
         parts.extend(each);
         if !absent.is_empty() {
             parts.push(start());
@@ -63,7 +64,9 @@ impl fmt::Display for Hindrance {
         f.write_str(&parts.join("; "))?;
         match unproven.is_empty() || absent.is_empty() {
             true => Ok(()),
-            false => f.write_str("; if that is for good, see `cosigner state trust-disk --help`"),
+            false => f.write_str(
+                ". If a cosigner is permanently offline, see `cosigner state trust-disk --help`",
+            ),
         }
     }
 }
@@ -102,15 +105,17 @@ mod tests {
         says(
             &[3],
             &[2],
-            "member 2 is up but may not sign until member 3 answers; member 3 is down",
+            "cosigner 2 is up but may not sign until cosigner 3 answers; cosigner 3 is down",
         );
-        says(&[2, 3], &[], "members 2 and 3 are down or cannot be reached: start them");
+        says(&[2, 3], &[], "cosigners 2 and 3 are down or cannot be reached: start them");
         says(
             &[],
             &[2, 3],
-            "members 2 and 3 are up but may not sign until the others have answered",
+            "cosigners 2 and 3 are up but may not sign until the others have answered",
         );
         let some = text(5, 3, &[4, 5], &[1]).unwrap();
-        assert!(some.contains("member 1 is up but may not sign until 1 of members 4 and 5 answer"));
+        assert!(
+            some.contains("cosigner 1 is up but may not sign until 1 of cosigners 4 and 5 answer")
+        );
     }
 }

@@ -310,7 +310,9 @@ fn a_request_without_a_quorum_is_asked_for_again_then_given_up_on() {
 fn a_request_without_a_quorum_says_who_has_not_answered_or_that_too_few_are_there() {
     let mut cluster = Cluster::new(2, 3);
     cluster.deaf = [2, 3].map(id).into();
-    for (height, expected) in [(5, "no answer from member 2, 3"), (6, "members 2 and 3 are down")] {
+    for (height, expected) in
+        [(5, "no answer from cosigners 2 and 3"), (6, "cosigners 2 and 3 are down")]
+    {
         let ticket = cluster.ask(id(1), prevote(height, 1, 6), None);
         cluster.pass(Duration::from_millis(1100));
         let verdict = cluster.reply(id(1), ticket).expect("no reply").verdict;
@@ -498,7 +500,7 @@ fn a_request_that_nobody_answers_is_to_be_asked_again() {
     cluster.pass(Duration::from_millis(1001));
     let verdict = cluster.reply(id(5), ticket).expect("no reply").verdict;
     let Verdict::NotNow(why) = verdict else { panic!("{verdict:?}") };
-    assert!(why.contains("gave no answer in time"), "{why}");
+    assert!(why.contains("did not answer in time"), "{why}");
 }
 
 #[test]

@@ -211,7 +211,7 @@ fn who_cannot_sign_is_known_before_a_vote_needs_it() {
     cluster.kill(id(3));
     cluster.pass(Duration::from_secs(1));
     let hindrance = seen(&cluster, 1).hindrance.unwrap().to_string();
-    let expected = format!("member 2 cannot sign: {why}; member 3 is down");
+    let expected = format!("cosigner 2 cannot sign: {why}; cosigner 3 is down");
     assert!(hindrance.starts_with(&expected), "{hindrance}");
     // It gets a share that fits.
     cluster.hold(id(2), &new, &[]);
@@ -293,6 +293,6 @@ fn a_whole_key_signs_no_more_after_the_holders_of_its_shares_have_changed() {
         let verdict = cluster.reply(id(1), asked).map(|reply| reply.verdict);
         assert_eq!(matches!(verdict, Some(Verdict::Signed(_))), signs, "{verdict:?}");
         let unable = cluster.nodes[&id(1)].engine.snapshot().chains[&chain()].unable.clone();
-        assert_eq!(unable.is_some_and(|why| why.contains("was split since")), !signs);
+        assert_eq!(unable.is_some_and(|why| why.contains("has since been split")), !signs);
     }
 }

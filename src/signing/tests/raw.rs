@@ -149,7 +149,9 @@ fn names_the_members_that_have_it_off_where_too_few_have_it_on() {
     let why = refused(cluster.answer_raw(id(1), plain(b"hello, world")));
     let off = "(raw_bytes = \"off\" for this chain)";
     assert_eq!(why.matches(off).count(), 2, "{why}");
-    assert!(why.starts_with("member 2: raw bytes are not signed") && why.contains("member 3: "));
+    assert!(
+        why.starts_with("cosigner 2: raw bytes are not signed") && why.contains("cosigner 3: ")
+    );
 }
 
 #[test]
@@ -413,7 +415,7 @@ fn ends_within_a_second_where_nobody_answers_and_at_once_where_nobody_is_there()
     let reply = cluster.raw_reply(id(1), ticket).unwrap();
     assert_eq!(reply.trace.sets, 2, "none is opened twice");
     let why = not_now(reply);
-    assert!(why.contains("no answer from member 2, 3"), "{why}");
+    assert!(why.contains("no answer from cosigners 2 and 3"), "{why}");
     cluster.kill(id(2));
     cluster.kill(id(3));
     not_now(cluster.answer_raw(id(1), plain(b"hello, world")));

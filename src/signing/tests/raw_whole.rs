@@ -53,7 +53,7 @@ fn a_signature_of_other_raw_bytes_stays_here() {
     cluster.nodes.get_mut(&id(1)).unwrap().key_is = KeyIs::Lying;
     let reply = cluster.answer_raw(id(1), hello());
     let RawVerdict::NotNow(why) = reply.verdict else { panic!("{:?}", reply.verdict) };
-    assert!(why.contains("does not verify"), "{why}");
+    assert!(why.contains("invalid signature"), "{why}");
 }
 
 #[test]
@@ -126,7 +126,7 @@ fn a_key_that_hangs_on_raw_bytes_lets_votes_go_to_another_member() {
     let vote = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.pass(Duration::from_millis(900));
     let reply = cluster.raw_reply(id(1), raw).unwrap();
-    assert!(matches!(&reply.verdict, RawVerdict::NotNow(why) if why.contains("not answered")));
+    assert!(matches!(&reply.verdict, RawVerdict::NotNow(why) if why.contains("not responded")));
     let reply = cluster.reply(id(1), vote).unwrap();
     assert!(matches!(reply.verdict, Verdict::Signed(_)), "{:?}", reply.verdict);
 }
@@ -157,6 +157,6 @@ fn a_key_that_hangs_collects_no_raw_bytes_and_is_not_waited_for() {
     cluster.pass(Duration::from_millis(1100));
     let ticket = cluster.ask_raw(id(1), hello());
     let reply = cluster.raw_reply(id(1), ticket).expect("answered at once");
-    assert!(matches!(&reply.verdict, RawVerdict::NotNow(why) if why.contains("not answered")));
+    assert!(matches!(&reply.verdict, RawVerdict::NotNow(why) if why.contains("not responded")));
     assert_eq!(waiting(&cluster), 0);
 }

@@ -160,7 +160,7 @@ fn a_file_that_cannot_be_read_is_not_begun_anew_because_nobody_has_one() {
     assert!(!cluster.is_state_current(b));
     assert_eq!(cluster.nodes[&b].writes.len(), 0);
     let why = cluster.nodes[&b].engine.snapshot().recovery.unwrap().missing;
-    assert!(why[&y].as_ref().unwrap().contains("does not know chain"), "{why:?}");
+    assert!(why[&y].as_ref().unwrap().contains("has no watermark for chain"), "{why:?}");
     // They are asked again: one of them may have it later.
     cluster.tamper = None;
     cluster.pass(Duration::from_secs(3));

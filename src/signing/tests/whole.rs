@@ -389,7 +389,7 @@ fn the_same_bytes_join_a_use_of_the_key_that_is_under_way() {
     let first = cluster.ask(id(1), prevote(5, 1, 6), None);
     cluster.pass(Duration::from_millis(1100));
     let Verdict::NotNow(why) = cluster.reply(id(1), first).unwrap().verdict else { panic!() };
-    assert!(why.contains("has not answered in time"), "not that members are missing: {why}");
+    assert!(why.contains("did not answer in time"), "not that members are missing: {why}");
     let second = cluster.ask(id(1), prevote(5, 1, 9), None);
     cluster.run();
     assert_eq!(cluster.nodes[&id(1)].uses.len(), 1, "one call for both");
@@ -407,7 +407,7 @@ fn of_votes_that_wait_for_the_key_the_highest_is_signed_next_and_the_others_are_
     cluster.run();
     let overtaken = cluster.reply(id(1), tickets[1]).expect("no reply").verdict;
     let Verdict::NotNow(why) = overtaken else { panic!("{overtaken:?}") };
-    assert!(why.contains("a later request came first"), "{why}");
+    assert!(why.contains("a later request overtook"), "{why}");
     cluster.use_all(id(1));
     for (ticket, height) in [(tickets[0], 5), (tickets[2], 7)] {
         let verdict = cluster.reply(id(1), ticket).expect("no reply").verdict;
@@ -491,7 +491,7 @@ fn a_member_whose_disk_is_not_proven_asks_nobody_for_an_approval_and_says_so_at_
         let [(_, _, Message::Forwarded(answer))] = &cluster.held[..] else {
             panic!("linked to {linked:?}: {:?}", cluster.held)
         };
-        let is_said = |outcome: &Outcome| matches!(outcome, Err(Declined::KeyUnavailable(why)) if why.contains("not proven"));
+        let is_said = |outcome: &Outcome| matches!(outcome, Err(Declined::KeyUnavailable(why)) if why.contains("state recovery has not completed"));
         assert!(is_said(&answer.outcome), "{:?}", answer.outcome);
     }
 }

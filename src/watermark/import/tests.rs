@@ -136,7 +136,7 @@ fn refuses_what_cometbft_would_not_write() {
     assert!(matches!(refused(&state("9223372036854775808", 0, 1, "")), E::Number { .. }));
     assert!(matches!(refused(&state("", 0, 1, "")), E::Number { .. }));
     let round = refused(r#"{"height": "5", "round": 2147483648, "step": 1}"#);
-    assert_eq!(round.to_string(), "the round \"2147483648\" is not a number that a round can have");
+    assert_eq!(round.to_string(), "\"2147483648\" is not a valid round");
     assert!(matches!(refused(&state("5", 0, 300, "")), E::Hrs(HrsError::UnknownStep(300))));
     assert!(matches!(refused(&state("0", 0, 3, "")), E::SignedAtZero));
     assert!(matches!(refused(&state("0", 1, 0, "")), E::SignedAtZero));
@@ -345,5 +345,5 @@ fn what_is_exported_is_what_cometbft_writes_and_comes_back_as_it_was() {
 #[test]
 fn a_key_that_is_given_as_a_state_is_not_repeated_in_the_error() {
     let why = import(" \"c2VjcmV0\"\n").unwrap_err().to_string();
-    assert!(why.contains("one JSON string") && !why.contains("c2VjcmV0"), "{why}");
+    assert!(why.contains("found a string") && !why.contains("c2VjcmV0"), "{why}");
 }

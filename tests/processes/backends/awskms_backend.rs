@@ -125,7 +125,7 @@ fn a_profile_that_does_not_exist_is_named_and_nobody_else_is_used_instead() {
     }
     let kms = KmsFault::start([42; 32]);
     let refused = open_with_profile(&kms, "validators").err().unwrap().to_string();
-    assert!(refused.contains("profile \"validators\" gives none"), "{refused}");
+    assert!(refused.contains("cannot load credentials from profile \"validators\""), "{refused}");
     assert_eq!(kms.calls(Call::GetPublicKey), 0);
 }
 

@@ -209,7 +209,7 @@ fn what_kms_says_about_the_account_is_told_to_the_operator() {
     let (kms, _environment, mut watch) = with_kms();
     for (answer, word, names) in [
         (Answer::Error(400, "ThrottlingException", "Rate exceeded"), "throttled", "quota"),
-        (Answer::Error(400, "ExpiredTokenException", "expired {token}"), "credentials", "sign on"),
+        (Answer::Error(400, "ExpiredTokenException", "expired {token}"), "credentials", "Sign in"),
         (Answer::Error(400, "AccessDeniedException", "no"), "credentials", "kms:Sign"),
         (Answer::Error(400, "DisabledException", "no"), "failed", "aws kms enable-key"),
         (Answer::Broken, "unreachable", "HTTP 500"),

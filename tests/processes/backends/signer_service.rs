@@ -162,7 +162,11 @@ fn plain_text_off_loopback_and_callers_without_tls_are_refused() {
     assert!(ended.code == 2 && ended.said.contains("needs TLS"), "{}", ended.said);
     home.service(&format!("{key}callers = [\"{}\"]\n", Certificate::new().pin()));
     let ended = home.start_refused();
-    assert!(ended.code == 2 && ended.said.contains("cannot be told apart"), "{}", ended.said);
+    assert!(
+        ended.code == 2 && ended.said.contains("clients cannot be identified"),
+        "{}",
+        ended.said
+    );
     home.service(&file_key("a", "k", "ml_dsa_65"));
     let ended = home.check();
     assert!(ended.code == 2 && ended.said.contains("ml_dsa_65"), "{}", ended.said);
@@ -258,7 +262,7 @@ async fn a_key_for_any_caller_opens_none_of_the_others() {
     assert_eq!(client.ids().await, ["one", "open"]);
     client.sign("one", b"m").await.unwrap();
     let log = home.log();
-    let warned = log.lines().filter(|line| line.contains("every client that reaches the port"));
+    let warned = log.lines().filter(|line| line.contains("any client that can reach the port"));
     let warned: Vec<&str> = warned.collect();
     assert!(warned.len() == 1 && warned[0].contains("open"), "{warned:?}");
 }

@@ -92,7 +92,7 @@ async fn a_token_signs_goes_away_and_signs_again() {
     let mut home = home_of("hsm", &backend);
     let ended = home.check();
     assert!(
-        ended.code == 0 && ended.said.contains("hsm: ed25519 (pkcs11) can be used"),
+        ended.code == 0 && ended.said.contains("hsm: ed25519 (pkcs11) is usable"),
         "{}",
         ended.said
     );

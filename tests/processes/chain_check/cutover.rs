@@ -34,7 +34,7 @@ fn a_vote_of_the_old_signer_after_an_approval_withdraws_it() {
     assert_eq!(begin(&rig, &["--rpc", &rig.url]).0, 0);
 
     rig.chain().commit(rig.foreign(6, 9));
-    let is_withdrawn = || rig.cluster.log(1).contains("the approval is withdrawn");
+    let is_withdrawn = || rig.cluster.log(1).contains("approval withdrawn: the old signer");
     wait::until(TIMEOUT, || rig.cluster.log(1), is_withdrawn);
     assert_eq!(run(rig.cluster.home(2), &["approve", "--yes"], "").0, 2);
     rig.wait_state("staged");
@@ -45,7 +45,7 @@ fn a_key_is_not_activated_while_its_rpc_answers_with_errors() {
     let mut rig = staged(Rig::without_rpc(Shape::new(2, 3).state_later()));
     assert_eq!(begin(&rig, &["--rpc", &rig.url]).0, 0);
     rig.chain().fails_with = Some(502);
-    let is_waiting = || rig.cluster.log(1).contains("the key is not activated while");
+    let is_waiting = || rig.cluster.log(1).contains("so the key is not activated yet");
     wait::until(TIMEOUT, || rig.cluster.log(1), is_waiting);
 
     told(rig.cluster.home(2), &["approve", "--yes"], "");
@@ -132,7 +132,7 @@ fn an_rpc_that_hangs_does_not_count_as_one_without_a_later_vote() {
     let rig = staged(Rig::new(Shape::file(1).state_later()));
     rig.chain().hangs = true;
     let (code, text) = begin(&rig, &[]);
-    assert!(code == 1 && text.contains("no answer within"), "{text}");
+    assert!(code == 1 && text.contains("no response within"), "{text}");
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn a_lost_vote_at_the_open_height_holds_back_only_that_height() {
         rig.chain().open_prevote = Some((4, 0));
         rig.start_all();
 
-        assert!(rig.refuses(4).contains("height 4 is held back"));
+        assert!(rig.refuses(4).contains("not signing at height 4:"));
         assert!(found(&rig.cluster, 1, "height_held").contains("docs/chain-halts.md"));
         rig.sign(5);
     }
@@ -94,13 +94,13 @@ fn no_error_and_no_other_node_hides_a_lost_vote_at_the_open_height() {
             chain["chain_check"]["unchecked"].as_str().is_some_and(|it| it.contains(why))
         }
     };
-    rig.wait_all(is_unchecked("its node is at height 3"));
+    rig.wait_all(is_unchecked("the node is at height 3"));
     rig.chain().fails_at = Some("/consensus_state");
     rig.chain().fails_with = None;
     rig.wait_all(is_unchecked("HTTP 502"));
 
     rig.chain().fails_at = None;
-    assert!(rig.refuses(11).contains("height 11 is held back"));
+    assert!(rig.refuses(11).contains("not signing at height 11:"));
 }
 
 #[test]
@@ -119,7 +119,7 @@ fn a_cosigner_that_starts_first_waits_for_the_others_to_judge_a_lost_vote() {
     assert!(rig.asker.is_told_to_ask_again(&Ask::new(Kind::Prevote, 2, [2; 32])));
     assert_eq!(rig.status(1)["chain_check"]["is_waiting"], true);
     [2, 3].into_iter().for_each(|id| rig.cluster.start(id));
-    assert!(rig.refuses(2).contains("height 2 is held back"));
+    assert!(rig.refuses(2).contains("not signing at height 2:"));
 }
 
 #[test]
@@ -128,7 +128,7 @@ fn a_lost_vote_at_the_initial_height_of_a_chain_is_noticed() {
     rig.chain().letters.clear();
     rig.chain().open_prevote = Some((5001, 0));
     rig.start_all();
-    assert!(rig.refuses(5001).contains("height 5001 is held back"));
+    assert!(rig.refuses(5001).contains("not signing at height 5001:"));
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn a_node_that_is_waiting_for_its_signature_gets_it_once_its_blocks_are_checked(
     rig.chain().is_busy = true;
     rig.start_all();
     rig.sign(2);
-    assert!(rig.cluster.log(1).contains("cannot see the open height"));
+    assert!(rig.cluster.log(1).contains("cannot see votes at the current height"));
 
     let mut rig = Rig::new(Shape::file(1).chain_setting("chain_check", "required"));
     rig.chain().is_busy = true;
@@ -204,7 +204,7 @@ fn with_required_a_start_gives_the_public_key_but_no_vote_before_the_check() {
     assert_eq!(rig.asker.ask_public_key(TIMEOUT), Some(rig.cluster.public_key()));
 
     assert!(rig.asker.is_told_to_ask_again(&Ask::new(Kind::Prevote, 2, [1; 32])));
-    assert!(found(&rig.cluster, 1, "chain_unchecked").contains("signs nothing"));
+    assert!(found(&rig.cluster, 1, "chain_unchecked").contains("is not signing"));
 
     rig.chain().fails_with = None;
     rig.sign(2);

@@ -128,7 +128,7 @@ fn https_is_used_only_with_a_trusted_certificate() {
         .unwrap()
     };
     let text = doctor(made.cert.der());
-    assert!(text.contains("is at 77"), "{text}");
+    assert!(text.contains("is at height 77"), "{text}");
     let other = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     let text = doctor(other.cert.der());
     assert!(text.contains("invalid peer certificate"), "{text}");

@@ -25,7 +25,7 @@ fn a_foreign_vote_suspends_the_key_until_one_command_resumes_it() {
     rig.wait_state("suspended");
     let finding = found(&rig.cluster, 2, "key_suspended");
     assert!(
-        finding.contains("block 3 has a vote") && finding.contains("cosigner resume"),
+        finding.contains("block 3 contains a vote") && finding.contains("cosigner resume"),
         "{finding}"
     );
     assert!(get(&rig.cluster, 3, "/readyz").contains("key_suspended"));
@@ -66,12 +66,12 @@ fn a_cosigner_that_missed_the_resumption_joins_those_that_sign() {
     rig.wait_state("suspended");
     rig.cluster.terminate(3);
     let text = told(rig.cluster.home(1), &["resume", "--height", "8"], "");
-    assert!(text.contains("no answer from member 3"), "{text}");
+    assert!(text.contains("no answer from cosigner 3"), "{text}");
     rig.sign_and_commit(9);
 
     // New blocks now have the cluster's own votes, so the command must not wait for quiet ones.
     rig.cluster.start(3);
-    assert!(found(&rig.cluster, 1, "key_suspended").contains("on member 3"));
+    assert!(found(&rig.cluster, 1, "key_suspended").contains("on cosigner 3"));
     told(rig.cluster.home(3), &["resume"], "");
     rig.wait_state("active");
     rig.cluster.terminate(1);
@@ -118,7 +118,7 @@ fn a_suspended_key_allows_no_new_member_and_no_resumption_below_the_vote() {
 
     let request = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
     let (code, text) = run(rig.cluster.home(1), &["propose", "--add", &request], "");
-    assert!(code == 2 && text.contains("waits for `cosigner resume`"), "{text}");
+    assert!(code == 2 && text.contains("is waiting for `cosigner resume`"), "{text}");
     rig.chain().fails_with = Some(502);
     let (code, text) = run(rig.cluster.home(1), &["resume", "--height", "5"], "");
     assert!(code == 3 && text.contains("block 5 already exists"), "{text}");

@@ -107,5 +107,5 @@ fn run(command: &mut Command) -> bool {
 
 /// Whether a start on a full disk has said that this is what is wrong.
 pub fn says_full(log: &str) -> bool {
-    log.contains("the disk is full") && log.contains("make room")
+    log.contains("the disk is full") && log.contains("Free up disk space")
 }

@@ -232,10 +232,12 @@ impl Recording {
         );
         let said = said();
         assert!(process.ended().is_none(), "power cut at {at}: it does not start:\n{said}");
-        let is_fenced = said.contains("signs nothing until");
+        let is_fenced = said.contains("to answer before signing");
         assert!(is_fenced || witnessed, "power cut at {at}: proven by nothing:\n{said}");
         // A start writes its tag on the disk first, and asks if it is cut short before the boot record has it.
-        let is_beginning = at < self.up && !said.contains("was at");
+        let is_behind =
+            said.contains("rolled back from write") || said.contains("had reached write");
+        let is_beginning = at < self.up && !is_behind;
         assert!(
             !is_fenced || !witnessed || is_beginning,
             "power cut at {at}: the disk is behind its witness:\n{said}"

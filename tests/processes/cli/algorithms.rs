@@ -68,7 +68,7 @@ fn init_makes_a_home_for_every_algorithm_and_names_the_key() {
         assert!(report.contains(&base64) && report.contains(&address), "{report}");
         let home = text(&home);
         let check = done(&["config", "check", "--home", home, "--ops-listen", ""]);
-        assert!(check.contains("whole key (file) can be used"), "{check}");
+        assert!(check.contains("whole key (file) is usable"), "{check}");
         let shown = done(&["address", "--home", home]);
         assert!(shown.contains(&base64) && shown.contains(&address), "{shown}");
         let shown = done(&["config", "show", "--home", home]);
@@ -105,7 +105,11 @@ fn what_an_algorithm_cannot_do_is_said_with_what_can_be_done_instead() {
         let cosigners: Vec<&str> =
             cosigners.into_iter().flat_map(|it| ["--cosigner", it]).collect();
         let command = format!("cosigner init --backend file --algorithm {algorithm}");
-        let says = ["only Ed25519 and BLS12-381 keys can be split", &command, "cluster around it"];
+        let says = [
+            "only Ed25519 and BLS12-381 keys can be split",
+            &command,
+            "For a cluster, add --cosigner",
+        ];
         refused(&[&split[..], &rest, &cosigners].concat(), 2, &says);
         assert!(!home.exists());
     }

@@ -36,7 +36,9 @@ fn a_signer_that_is_right_passes_and_is_asked_for_no_high_height() {
 
 #[test]
 fn an_empty_reply_to_raw_bytes_means_not_now_until_it_is_all_that_comes() {
-    for (fault, seen) in [("", "signed, and verified"), ("knows no raw bytes", "none are signed")] {
+    for (fault, seen) in
+        [("", "signed and verified"), ("knows no raw bytes", "raw bytes were not signed")]
+    {
         let (judged, _) = judged(fault, 2, true);
         assert_eq!((judged.code, judged.rules["raw-bytes"].1.as_str()), (0, seen));
     }
@@ -90,8 +92,8 @@ fn there_is_no_default_and_no_path_of_somebody_else_is_taken() {
     let wrong: [(&[&str], &str); 4] = [
         (&["--key", &key], "--listen"),
         (&["--listen", "tcp://127.0.0.1:0"], "--key"),
-        (&["--listen", "tcp://127.0.0.1:0", "--key", "5F0A"], "no address"),
-        (&["--listen", &taken, "--key", &key], "that path exists"),
+        (&["--listen", "tcp://127.0.0.1:0", "--key", "5F0A"], "not a valid address"),
+        (&["--listen", &taken, "--key", &key], "the path already exists"),
     ];
     for (arguments, says) in wrong {
         let done = command().arg("conformance").args(arguments).output().unwrap();

@@ -45,7 +45,7 @@ fn encrypted() -> Ceremony {
     secret::write(&secret, SECRET);
     set_source(&ceremony.home(1), &format!("file:{}", secret.display()));
     let said = keys(&ceremony.home(1), &["encrypt"]).done();
-    for says in ["the share in it is lost", "`cosigner backup` again", "split the key anew"] {
+    for says in ["the shares are lost", "`cosigner backup` again", "split the key again"] {
         assert!(said.contains(says), "{said}");
     }
     ceremony
@@ -78,7 +78,7 @@ fn a_member_of_a_running_cluster_gets_its_keys_encrypted_and_signs() {
     };
     let refused = encrypt(&cluster);
     assert_eq!(refused.status.code(), Some(3));
-    assert!(String::from_utf8_lossy(&refused.stderr).contains("stop the other one first"));
+    assert!(String::from_utf8_lossy(&refused.stderr).contains("Stop the other process first"));
     cluster.terminate(1);
     signs(2);
     let done = encrypt(&cluster);
@@ -114,17 +114,21 @@ fn a_start_says_what_is_wrong_with_encrypted_keys_and_what_to_do() {
         fs::set_permissions(&path, fs::Permissions::from_mode(mode)).unwrap();
         format!("file:{}", path.display())
     };
-    refused(&file("other", &[1; 32], 0o600), 3, &["another secret", "--old-secret", "is lost"]);
+    refused(
+        &file("other", &[1; 32], 0o600),
+        3,
+        &["a different secret", "--old-secret", "cannot be recovered"],
+    );
     refused(&file("loose", &SECRET, 0o644), 3, &["keys_secret", "chmod 0600"]);
-    refused("file:missing", 1, &["keys_secret", "missing: not found; put the secret"]);
+    refused("file:missing", 1, &["keys_secret", "missing: not found. Put the secret"]);
     let missing = ["LoadCredentialEncrypted=a.b:/etc/credstore.encrypted/a.b", "systemd-run"];
     refused("credential:a.b", 2, &missing);
     refused("hunter2", 2, &["cosigner.toml:", "credential:NAME", "not shown"]);
     ceremony.edit(1, "cosigner.toml", "keys_secret = \"hunter2\"\n", "");
-    let says = ["cosigner.toml: ", "keys is encrypted: set `keys_secret` under [node]"];
+    let says = ["cosigner.toml: ", "keys is encrypted. Set `keys_secret` under [node]"];
     ceremony.start(1, &[]).refused(2, &says);
     set_source(&ceremony.home(2), "prompt");
-    let says = ["keys is not encrypted: run `cosigner keys encrypt`, or remove the setting"];
+    let says = ["keys is not encrypted. Run `cosigner keys encrypt`, or remove the setting"];
     ceremony.start(2, &[]).refused(2, &says);
 }
 
@@ -147,7 +151,7 @@ fn the_secret_is_changed_and_the_keys_are_in_clear_again() {
     let home = ceremony.home(1);
     let left = home.join("keys.to-be-removed");
     fs::create_dir(&left).unwrap();
-    assert!(keys(&home, &["encrypt"]).done().contains("with this secret already"));
+    assert!(keys(&home, &["encrypt"]).done().contains("already encrypted with this secret"));
     assert!(!left.exists(), "the next run finishes what was cut short");
     let old = format!("file:{}", ceremony.path("secret"));
 
@@ -155,11 +159,11 @@ fn the_secret_is_changed_and_the_keys_are_in_clear_again() {
     set_source(&home, "prompt");
     let encrypt = format!("keys encrypt --old-secret {old}");
     let differs = on_terminal("correct horse\ncorrect house\n", &encrypt, &home);
-    assert!(differs.code == 2 && differs.stdout.contains("differ; nothing was changed"));
+    assert!(differs.code == 2 && differs.stdout.contains("do not match. Nothing was changed"));
     assert_eq!(on_terminal("correct horse\ncorrect horse\n", &encrypt, &home).code, 0);
     assert_eq!(on_terminal("correct house\n", "config check --ops-listen=", &home).code, 3);
     let checked = on_terminal("correct horse\n", "config check --ops-listen=", &home);
-    assert!(checked.stdout.contains("is fit to start"), "{}", checked.stdout);
+    assert!(checked.stdout.contains("is ready to start"), "{}", checked.stdout);
 
     // The same in a file that only the next command is told to be a passphrase.
     secret::write(ceremony.root.path().join("phrase"), b"correct horse\n");
@@ -171,7 +175,7 @@ fn the_secret_is_changed_and_the_keys_are_in_clear_again() {
     ceremony.check(1).done();
 
     assert!(keys(&home, &["decrypt"]).done().contains("Remove `keys_secret`"));
-    keys(&home, &["encrypt", "--old-secret", &file]).refused(2, &["omit --old-secret"]);
+    keys(&home, &["encrypt", "--old-secret", &file]).refused(2, &["Omit --old-secret"]);
     ceremony.edit(1, "cosigner.toml", &format!("keys_secret = \"{file}\"\n"), "");
     ceremony.check(1).done();
     keys(&home, &["encrypt"]).refused(2, &["cosigner.toml: first set `keys_secret`"]);
@@ -190,7 +194,7 @@ fn every_command_on_keys_works_with_encrypted_ones() {
     cosigner(&[&export[..], &passphrase].concat()).done();
     cosigner(&["certificate", "show", "--home", &home]).done();
     let doctor = cosigner(&["doctor", "--home", &home]).stdout;
-    assert!(doctor.contains("keys and state are fit to start"), "{doctor}");
+    assert!(doctor.contains("keys and state are valid"), "{doctor}");
 
     // One more chain, for all three homes at once, and another one by a file for each.
     let key = ceremony.path("other.json");
@@ -219,8 +223,8 @@ fn every_command_on_keys_works_with_encrypted_ones() {
         cosigner_told(&format!("{CHAIN}\n"), &args)
     };
     let [wrong, right] = ["phrase", "secret"].map(|name| format!("file:{}", ceremony.path(name)));
-    combine(&[]).refused(2, &["keys is encrypted: give its secret"]);
-    combine(&[&wrong]).refused(3, &["none of --keys-secret fits"]);
+    combine(&[]).refused(2, &["keys is encrypted. Pass its secret"]);
+    combine(&[&wrong]).refused(3, &["none of the --keys-secret values decrypts it"]);
     combine(&[&wrong, &right]).done();
 
     // A lost state, too.
@@ -241,5 +245,5 @@ fn what_an_interrupted_run_has_left_is_removed_at_the_next_start() {
 #[test]
 fn a_node_alone_has_no_keys_to_encrypt() {
     let ceremony = ceremony::alone();
-    keys(&ceremony.home(1), &["encrypt"]).refused(2, &["signs alone and has no keys/"]);
+    keys(&ceremony.home(1), &["encrypt"]).refused(2, &["a standalone signer has no keys/"]);
 }

@@ -72,8 +72,8 @@ fn a_chain_id_that_is_copied_with_something_around_it_is_refused_where_it_is_typ
     let ceremony = Ceremony::new();
     for (id, says) in [
         ("\"test-chain-1\"", "quotes"),
-        ("test-chain-1 ", "a space"),
-        (" test-chain-1", "a space"),
+        ("test-chain-1 ", "whitespace"),
+        (" test-chain-1", "whitespace"),
         ("test-chain-1\u{200b}", "U+200B"),
         ("test-chain\u{2011}1", "U+2011"),
     ] {
@@ -93,7 +93,7 @@ fn a_slip_in_the_settings_is_named_and_what_windows_adds_is_none() {
         (format!("\"{listen}\""), listen, "in quotes"),
         ("id = 1".to_owned(), "id =\u{a0}1".to_owned(), "U+00A0"),
         (format!("id = \"{CHAIN}\""), format!("id = \u{201c}{CHAIN}\u{201d}"), "U+201C"),
-        (format!("id = \"{CHAIN}\""), format!("id = \"{CHAIN} \""), "a space"),
+        (format!("id = \"{CHAIN}\""), format!("id = \"{CHAIN} \""), "whitespace"),
     ] {
         ceremony.edit(1, "cosigner.toml", &from, &to);
         ceremony.check(1).refused(2, &["cosigner.toml:", says]);
@@ -114,11 +114,11 @@ fn files_that_are_far_too_long_are_not_read_whole_nor_shown_whole() {
     refused.refused(2, &["`level`", "use error, warn, info"]);
     assert!(refused.stderr.len() < 50_000, "{} bytes", refused.stderr.len());
     fs::write(&file, format!("{base}{}", "\n".repeat(5_000_000))).unwrap();
-    ceremony.check(1).refused(2, &["cosigner.toml", "more than 4194304 bytes"]);
+    ceremony.check(1).refused(2, &["cosigner.toml", "larger than 4194304 bytes"]);
     let long = fs::File::create(ceremony.path("state.json")).unwrap();
     long.set_len(1 << 30).unwrap();
     let split = ceremony.split_with("--out", &ceremony.path("new"));
-    split.refused(2, &["--state-file", "more than 4194304 bytes"]);
+    split.refused(2, &["--state-file", "larger than 4194304 bytes"]);
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn state_files_of_older_programs_are_read_and_a_round_in_quotes_names_them() {
         run(&args).refused(2, &["--state-file", "--from tmkms", "--from horcrux", "--state-later"]);
     }
     ceremony.write("state.json", r#"{"height": "13001", "round": 99999999999, "step": 3}"#);
-    ceremony.split_with("--out", &new).refused(2, &["the round \"99999999999\""]);
+    ceremony.split_with("--out", &new).refused(2, &["\"99999999999\" is not a valid round"]);
 }
 
 #[test]

@@ -50,7 +50,14 @@ fn private(path: &Path, at_least: usize) {
 fn makes_the_home_of_a_node_alone_that_is_fit_to_start_as_it_is() {
     let ceremony = Ceremony::new();
     let report = run(&ceremony.init_args(0)).done();
-    for says in [ADDRESS, VALCONS, PUBLIC_KEY, "12345/2/3", "signs alone", "Stop whatever signs"] {
+    for says in [
+        ADDRESS,
+        VALCONS,
+        PUBLIC_KEY,
+        "12345/2/3",
+        "standalone signer",
+        "Permanently stop the old signer",
+    ] {
         assert!(report.contains(says), "no {says} in {report}");
     }
     let inside = ["cosigner.toml", "identity.json", "state"];
@@ -61,7 +68,7 @@ fn makes_the_home_of_a_node_alone_that_is_fit_to_start_as_it_is() {
     );
     private(home(&ceremony).root(), 4);
     let summary = check(&ceremony).done();
-    for says in ["signs alone", "whole key (file) can be used", "watermark 12345/2/3"] {
+    for says in ["standalone signer", "whole key (file) is usable", "watermark 12345/2/3"] {
         assert!(summary.contains(says), "no {says} in {summary}");
     }
     private(home(&ceremony).root(), 5);
@@ -81,9 +88,14 @@ fn makes_the_home_of_a_node_alone_that_is_fit_to_start_as_it_is() {
 fn makes_a_home_for_each_member_of_a_cluster_around_one_key() {
     let ceremony = Ceremony::new();
     let report = run(&ceremony.init_args(3)).done();
-    for says in
-        [ADDRESS, PUBLIC_KEY, "2 of 3 cosigners agree", "1 may be down", "The key is whole", "0600"]
-    {
+    for says in [
+        ADDRESS,
+        PUBLIC_KEY,
+        "2 of 3 cosigners agree",
+        "tolerates 1 offline",
+        "has access to the whole key",
+        "0600",
+    ] {
         assert!(report.contains(says), "no {says} in {report}");
     }
     assert_eq!(names(Path::new(&ceremony.path("out"))).len(), 3, "nothing but the homes is left");
@@ -95,8 +107,7 @@ fn makes_a_home_for_each_member_of_a_cluster_around_one_key() {
     assert!(!lists.first().unwrap().contains("verifying_shares"));
     for id in 1..=3 {
         let summary = ceremony.check(id).done();
-        for says in [&format!("cosigner {id} of 3"), "can be used, 2 of 3 must agree", "12345/2/3"]
-        {
+        for says in [&format!("cosigner {id} of 3"), "is usable, 2 of 3 must agree", "12345/2/3"] {
             assert!(summary.contains(says), "no {says} in {summary}");
         }
         assert!(ceremony.state(id, &["show"]).done().contains("watermark 12345/2/3"));
@@ -175,9 +186,9 @@ fn refuses_state_files_that_are_wrong_empty_or_of_another_chain() {
     ceremony.write("signed.json", &signed);
     let args = with(ceremony.init_args(0), "--state-file", &ceremony.path("signed.json"));
     let other = with(args.clone(), "--chain-id", "other-1");
-    run(&other).refused(2, &["--state-file", "of chain test-chain-1, not of other-1"]);
+    run(&other).refused(2, &["--state-file", "for chain test-chain-1, not other-1"]);
     for (text, says) in [
-        ("{}", "not a priv_validator_state.json"),
+        ("{}", "not a valid CometBFT state file (priv_validator_state.json)"),
         (r#"{"height":"0","round":0,"step":0}"#, "--never-signed"),
     ] {
         ceremony.write("bad.json", text);
@@ -199,31 +210,32 @@ fn never_overwrites_what_a_home_has() {
         if !directory {
             fs::write(&path, "theirs").unwrap();
         }
-        run(&ceremony.init_args(0)).refused(3, &[name, "never overwritten", "--home"]);
+        run(&ceremony.init_args(0)).refused(3, &[name, "will not be overwritten", "--home"]);
         assert_eq!(names(home(&ceremony).root()), [name.to_owned()].into());
         fs::remove_dir_all(ceremony.path("home")).unwrap();
     }
     run(&ceremony.init_args(0)).done();
     let before = fs::read(home(&ceremony).cosigner_toml()).unwrap();
-    run(&ceremony.init_args(0)).refused(3, &["cosigner.toml", "never overwritten"]);
+    run(&ceremony.init_args(0)).refused(3, &["cosigner.toml", "will not be overwritten"]);
     assert_eq!(fs::read(home(&ceremony).cosigner_toml()).unwrap(), before);
     fs::create_dir_all(ceremony.home(9)).unwrap();
-    run(&ceremony.init_args(2)).refused(3, &["cosigner-9", "never overwritten", "--out"]);
+    run(&ceremony.init_args(2)).refused(3, &["cosigner-9", "will not be overwritten", "--out"]);
     assert_eq!(names(Path::new(&ceremony.path("out"))), ["cosigner-9".to_owned()].into());
 }
 
 #[test]
 fn refuses_one_cosigner_too_many_and_two_at_one_place() {
     let ceremony = Ceremony::new();
-    run(&ceremony.init_args(1)).refused(2, &["leave it out", "three go on signing", "even number"]);
+    run(&ceremony.init_args(1))
+        .refused(2, &["omit the flag", "Three cosigners keep signing", "even number"]);
     let many: Vec<String> =
         (0..16).flat_map(|n| ["--cosigner".to_owned(), format!("10.0.0.{}:2222", n + 1)]).collect();
     run(&[ceremony.init_args(0), many].concat()).refused(2, &["16", "15"]);
     let twice = ceremony.address(0);
     let args = and(ceremony.init_args(2), &["--cosigner", &twice]);
-    run(&args).refused(2, &[&twice, "named twice"]);
+    run(&args).refused(2, &[&twice, "listed twice"]);
     let args = and(ceremony.init_args(0), &["--validator", "tcp://127.0.0.1:26659"]);
-    run(&args).refused(2, &["--validator", "named twice"]);
+    run(&args).refused(2, &["--validator", "listed twice"]);
     run(&and(ceremony.init_args(0), &["--out", "x"])).refused(2, &["--out", "--home"]);
     ceremony.nothing_written();
 }
@@ -233,7 +245,7 @@ fn an_even_number_of_cosigners_says_what_it_survives() {
     let ceremony = Ceremony::new();
     let report = run(&ceremony.init_args(2)).done();
     assert!(report.contains("2 of 2 cosigners agree"), "{report}");
-    assert!(report.contains("none may be down"), "{report}");
+    assert!(report.contains("all must be online"), "{report}");
 }
 
 #[test]
@@ -252,11 +264,11 @@ fn refuses_flags_of_another_backend_by_name() {
         ("--endpoint", "https://a"),
     ] {
         let args = and(ceremony.init_args(0), &[flag, value]);
-        run(&args).refused(2, &["the backend file has no", flag, "it takes --path"]);
+        run(&args).refused(2, &["the file backend does not accept", flag, "it takes --path"]);
     }
     for backend in ["pkcs11", "awskms"] {
         let args = with(ceremony.init_args(0), "--backend", backend);
-        run(&args).refused(2, &[backend, "has no --path"]);
+        run(&args).refused(2, &[backend, "does not accept --path"]);
     }
     ceremony.nothing_written();
 }
@@ -265,7 +277,7 @@ fn refuses_flags_of_another_backend_by_name() {
 fn refuses_backends_that_do_not_exist_and_fields_that_are_missing_or_wrong() {
     let ceremony = Ceremony::new();
     let backend = |name: &str| with(ceremony.init_args(0), "--backend", name);
-    run(&backend("vault")).refused(2, &["vault", "file, pkcs11 and awskms"]);
+    run(&backend("vault")).refused(2, &["vault", "file, pkcs11 or awskms"]);
     let bare = |name: &str| without(backend(name), "--path");
     run(&bare("threshold")).refused(2, &["split-key"]);
     run(&bare("file")).refused(2, &["needs --path"]);
@@ -285,7 +297,7 @@ fn refuses_backends_that_do_not_exist_and_fields_that_are_missing_or_wrong() {
     run(&and(token, &["--pin", "98765"])).refused(2, &["--pin"]);
     let plain = and(bare("awskms"), &["--key-id", "k", "--endpoint", "http://kms.example"]);
     run(&plain).refused(2, &["--endpoint", "not encrypted"]);
-    run(&with(ceremony.init_args(0), "--path", "")).refused(2, &["--path: empty"]);
+    run(&with(ceremony.init_args(0), "--path", "")).refused(2, &["--path: must not be empty"]);
     ceremony.nothing_written();
 }
 
@@ -295,7 +307,7 @@ fn refuses_another_key_than_was_named() {
     let named = |key: &str| and(ceremony.init_args(0), &["--public-key", key]);
     let refused = run(&named(OTHER_KEY));
     refused.refused(3, &[]);
-    run(&named("CQkJ")).refused(2, &["--public-key", "has 32 bytes, not 3"]);
+    run(&named("CQkJ")).refused(2, &["--public-key", "have 32 bytes, not 3"]);
     ceremony.nothing_written();
     run(&named(PUBLIC_KEY)).done();
     let path = home(&ceremony).cosigner_toml();
@@ -337,7 +349,7 @@ fn a_member_that_lost_its_node_table_is_not_a_node_alone() {
     let (before, rest) = text.split_once("[node]").unwrap();
     let (_, after) = rest.split_once("[ops]").unwrap();
     fs::write(&path, format!("{before}[ops]{after}")).unwrap();
-    let says = ["has no [node]", "member of a cluster", "--state-height"];
+    let says = ["has no [node]", "belongs to a cluster member", "--state-height"];
     ceremony.check(1).refused(2, &says);
     ceremony.start(1, &[]).refused(2, &says);
     // Nor when the member list is gone, too: what it signed alone could contradict the others.
@@ -360,7 +372,7 @@ fn a_member_with_a_share_does_not_take_the_key_for_whole() {
     fs::write(&path, toml::to_string(&list).unwrap()).unwrap();
     let whole = format!("backend = \"file\", path = \"{}\"", ceremony.path("key.json"));
     ceremony.edit(1, "cosigner.toml", "backend = \"threshold\"", &whole);
-    ceremony.check(1).refused(3, &["holds a share", CHAIN, "put cluster.toml back"]);
+    ceremony.check(1).refused(3, &["holds a share", CHAIN, "Restore the cluster.toml"]);
 }
 
 #[test]
@@ -380,7 +392,7 @@ fn two_nodes_alone_do_not_use_one_key_file() {
 fn two_chains_of_a_node_alone_do_not_use_one_key_file_but_each_its_own() {
     let ceremony = Ceremony::new();
     let report = run(&ceremony.init_args(0)).done();
-    assert!(report.contains("nothing below is signed\n"), "nobody else is there: {report}");
+    assert!(report.contains("nothing below this is signed\n"), "nobody else is there: {report}");
     let file = home(&ceremony).cosigner_toml();
     let first = fs::read_to_string(&file).unwrap();
     let second = |path: &str| {
@@ -392,8 +404,8 @@ fn two_chains_of_a_node_alone_do_not_use_one_key_file_but_each_its_own() {
     };
     let refused = [
         "chain second-1: ",
-        "chain test-chain-1 of this home uses this key file already",
-        "give chain second-1 a key of its own",
+        "chain test-chain-1 already uses this key file",
+        "Give chain second-1 its own key",
     ];
     std::os::unix::fs::symlink(ceremony.path("key.json"), ceremony.path("soft.json")).unwrap();
     fs::hard_link(ceremony.path("key.json"), ceremony.path("hard.json")).unwrap();
@@ -420,7 +432,7 @@ fn two_chains_of_a_node_alone_do_not_use_one_key_file_but_each_its_own() {
 fn a_key_file_that_is_not_there_is_waited_for_if_its_public_key_is_given() {
     let ceremony = Ceremony::new();
     let away = |cosigners| with(ceremony.init_args(cosigners), "--path", &ceremony.path("later"));
-    let says = ["later: not found", "or correct --path", "With --public-key"];
+    let says = ["later: not found", "or correct --path", "pass --public-key"];
     for cosigners in [0, 3] {
         let ended = run(&away(cosigners));
         ended.refused(2, &says);
@@ -430,7 +442,7 @@ fn a_key_file_that_is_not_there_is_waited_for_if_its_public_key_is_given() {
     for cosigners in [0, 3] {
         let made = run(&and(away(cosigners), &["--public-key", PUBLIC_KEY]));
         assert_eq!(made.code, 0, "{}", made.stderr);
-        for says in ["warning: ", "later: not found", "The public key is the one that you gave"] {
+        for says in ["warning: ", "later: not found", "Using --public-key without verifying it"] {
             assert!(made.stderr.contains(says), "no {says} in {}", made.stderr);
         }
         assert!(made.stdout.contains(ADDRESS), "{}", made.stdout);
@@ -446,12 +458,12 @@ fn a_key_file_that_is_not_there_is_waited_for_if_its_public_key_is_given() {
 fn another_key_is_told_in_base64_as_everywhere() {
     let ceremony = Ceremony::new();
     let other = and(ceremony.init_args(0), &["--public-key", OTHER_KEY]);
-    run(&other).refused(3, &["holds another key", PUBLIC_KEY, OTHER_KEY]);
+    run(&other).refused(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
     run(&ceremony.init_args(0)).done();
     let path = home(&ceremony).cosigner_toml();
     let text = fs::read_to_string(&path).unwrap().replace(PUBLIC_KEY, OTHER_KEY);
     fs::write(&path, text).unwrap();
-    check(&ceremony).refused(3, &["holds another key", PUBLIC_KEY, OTHER_KEY]);
+    check(&ceremony).refused(3, &["holds the wrong key", PUBLIC_KEY, OTHER_KEY]);
 }
 
 #[test]

@@ -102,6 +102,7 @@ fn from_a_package_that_holds_what_it_needs_and_nothing_else() {
     let expected = [
         ".cargo_vcs_info.json",
         "CHANGELOG.md",
+        "CONTRIBUTING.md",
         "Cargo.lock",
         "Cargo.toml",
         "Cargo.toml.orig",

@@ -50,9 +50,13 @@ fn shows_blocks_while_the_leader_is_killed_and_leaves_nothing_behind() {
     assert!(done.status.success(), "{said}");
     let heights = said.lines().filter_map(|line| line.split_whitespace().next()?.parse().ok());
     assert_eq!(heights.collect::<Vec<u64>>(), (1..=12).collect::<Vec<_>>(), "{said}");
-    for part in
-        ["kill -9 of cosigner", "is started again", "blocks=12 failovers=1", "not a benchmark"]
-    {
+    for part in [
+        "killed the leader, cosigner",
+        "(kill -9)",
+        "restarted cosigner",
+        "blocks=12 failovers=1",
+        "not a benchmark",
+    ] {
         assert!(said.contains(part), "{part}: {said}");
     }
     // Two of three signed each block, and who they were is known.

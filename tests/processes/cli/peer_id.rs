@@ -51,7 +51,7 @@ fn all_homes_of_a_split_have_one_identity_and_the_report_names_it() {
         let file = format!("{home}/identity.json");
         assert_eq!(fs::metadata(file).unwrap().permissions().mode() & 0o7777, 0o600);
         let checked = cosigner(&["config", "check", "--home", home]).done();
-        assert!(checked.contains(&format!("noise:// as {id}")), "{checked}");
+        assert!(checked.contains(&format!("noise:// peer ID {id}")), "{checked}");
     }
     assert!(report.contains(&format!("peer id     {id}")), "{report}");
     assert!(
@@ -115,7 +115,7 @@ fn a_missing_identity_is_an_error_only_where_a_validator_needs_it_and_names_the_
     assert_eq!(made.trim_end(), peer_id(&home));
     assert_ne!(made.trim_end(), before);
     cosigner(&["config", "check", "--home", &home]).done();
-    cosigner(&["peer-id", "--new", "--home", &home]).refused(3, &["never replaced"]);
+    cosigner(&["peer-id", "--new", "--home", &home]).refused(3, &["was not replaced"]);
     assert_eq!(made.trim_end(), peer_id(&home));
 
     let plain = Ceremony::new();

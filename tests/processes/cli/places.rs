@@ -20,12 +20,12 @@ fn set_mode(path: &Path, mode: u32) {
 fn an_address_is_dialled_where_it_says_or_refused_with_what_to_write() {
     let ceremony = Ceremony::new();
     for (flag, address, says) in [
-        ("--validator", "tcp://010.0.0.012:26658", "write tcp://10.0.0.12:26658"),
-        ("--validator", "tcp://0.0.0.0:26658", "127.0.0.1 if it is this one"),
-        ("--validator", "tcp://*:26658", "127.0.0.1 if it is this one"),
-        ("--validator", "tcp://0c19@node1:26658", "write tcp://node1:26658, without the peer id"),
-        ("--validator", "unix://~/cometbft.sock", "write the whole path"),
-        ("--cosigner", "10.0.0.012:2222", "write \"10.0.0.12:2222\""),
+        ("--validator", "tcp://010.0.0.012:26658", "Use tcp://10.0.0.12:26658"),
+        ("--validator", "tcp://0.0.0.0:26658", "127.0.0.1 if the node runs on this machine"),
+        ("--validator", "tcp://*:26658", "127.0.0.1 if the node is on this machine"),
+        ("--validator", "tcp://0c19@node1:26658", "not verify peer IDs. Use tcp://node1:26658"),
+        ("--validator", "unix://~/cometbft.sock", "Use the full path"),
+        ("--cosigner", "10.0.0.012:2222", "Use \"10.0.0.12:2222\""),
         ("--cosigner", "*:2222", "cannot be dialled"),
     ] {
         run(&with(ceremony.init_args(3), flag, address)).refused(2, &[address, says]);

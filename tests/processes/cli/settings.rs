@@ -67,15 +67,15 @@ fn config_check_says_what_it_found_good() {
     ceremony.split().done();
     let text = ceremony.check(2).done();
     for says in [
-        "is fit to start.",
-        "cosigner 2 of 3, listens on 127.0.0.1:",
+        "is ready to start.",
+        "cosigner 2 of 3, listen address 127.0.0.1:",
         "health, status and metrics off",
-        "member 1 at 127.0.0.1:",
-        "(this one)",
+        "cosigner 1 at 127.0.0.1:",
+        "(this cosigner)",
         "chain test-chain-1: 2-of-3, watermark 12345/2/3",
         ADDRESS,
         VALCONS,
-        "validator tcp://127.0.0.1:26659 of chain test-chain-1",
+        "node tcp://127.0.0.1:26659 for chain test-chain-1",
     ] {
         assert!(text.contains(says), "no {says:?} in {text}");
     }
@@ -87,7 +87,7 @@ fn a_variable_that_nothing_reads_is_warned_of() {
     ceremony.split().done();
     let home = ceremony.home(1).display().to_string();
     let variables = [("COSIGNER_LOGLEVEL", "debug")];
-    let says = "COSIGNER_LOGLEVEL is set, and nothing reads it: did you mean COSIGNER_LOG_LEVEL?";
+    let says = "COSIGNER_LOGLEVEL is set but not recognized: did you mean COSIGNER_LOG_LEVEL?";
     let args = ["config", "check", "--home", &home, "--ops-listen", ""];
     let checked = with_variables(&variables, &args);
     assert_eq!(checked.code, 0, "{}", checked.stderr);

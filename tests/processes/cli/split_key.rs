@@ -23,7 +23,7 @@ fn writes_homes_that_are_fit_to_start_as_they_are() {
     for says in [ADDRESS, VALCONS, "A6EHv/POEL4dcN0Y50vAmWfk1jCbpQ1fHdyGZBJVMbg=", "2-of-3"] {
         assert!(report.contains(says), "no {says} in {report}");
     }
-    assert!(report.contains("Stop the validator, and keep it stopped"), "a key that has signed");
+    assert!(report.contains("Stop the node, and keep it stopped"), "a key that has signed");
     let lists: BTreeSet<String> = (1..=3)
         .map(|id| fs::read_to_string(ceremony.home(id).join("cluster.toml")).unwrap())
         .collect();
@@ -90,7 +90,7 @@ fn seeds_nothing_only_when_told_so() {
     ceremony.nothing_written();
     args.push("--never-signed".to_owned());
     let report = run(&args).done();
-    assert!(report.contains("for trials only"), "{report}");
+    assert!(report.contains("only for testing"), "{report}");
     assert!(ceremony.check(2).done().contains("never signed"));
     args.extend(["--state-file".to_owned(), ceremony.path("state.json")]);
     run(&args).refused(2, &["cannot be used with"]);
@@ -99,14 +99,16 @@ fn seeds_nothing_only_when_told_so() {
 #[test]
 fn refuses_thresholds_that_are_unsafe_or_out_of_reach() {
     let ceremony = Ceremony::new();
-    ceremony.split_with("--threshold", "1").refused(2, &["1 of 3 is unsafe", "at least 2 of 3"]);
+    ceremony
+        .split_with("--threshold", "1")
+        .refused(2, &["1-of-3 threshold is unsafe", "at least 2-of-3"]);
     ceremony.split_with("--threshold", "4").refused(2, &["4 cannot be reached by 3"]);
     ceremony.split_with("--threshold", "0").refused(2, &["unsafe"]);
     let mut many = ceremony.args();
     for number in 0..13 {
         many.extend(["--cosigner".to_owned(), format!("10.0.0.{number}:2222")]);
     }
-    run(&many).refused(2, &["16 cosigners", "15"]);
+    run(&many).refused(2, &["at most 15 cosigners, not 16"]);
     let mut one = ceremony.args();
     let at = one.iter().position(|arg| arg == "--cosigner").unwrap();
     one.drain(at..at + 4);
@@ -124,18 +126,20 @@ fn refuses_addresses_that_are_wrong_or_named_twice() {
         ("[::]:2222", "cannot be dialled"),
         (":2222", "has no host"),
         ("10.0.0.1", "has no port"),
-        ("10.0.0.1:99999", "1 to 65535"),
-        ("http://10.0.0.1:1", "neither a name nor an IP"),
+        ("10.0.0.1:99999", "between 1 and 65535"),
+        ("http://10.0.0.1:1", "not a valid host name or IP"),
     ] {
         ceremony.split_with("--cosigner", address).refused(2, &["--cosigner", says]);
     }
     let twice = ceremony.address(1);
-    ceremony.split_with("--cosigner", &twice).refused(2, &[&twice, "named twice"]);
-    ceremony.split_with("--validator", "noise://x@10.0.0.1:1").refused(2, &["is no peer id"]);
+    ceremony.split_with("--cosigner", &twice).refused(2, &[&twice, "listed twice"]);
+    ceremony
+        .split_with("--validator", "noise://x@10.0.0.1:1")
+        .refused(2, &["is not a valid peer ID"]);
     ceremony.split_with("--validator", "10.0.0.1:1").refused(2, &["tcp://", "unix://"]);
     let mut args = ceremony.args();
     args.extend(["--validator".to_owned(), "tcp://127.0.0.1:26659".to_owned()]);
-    run(&args).refused(2, &["--validator", "named twice"]);
+    run(&args).refused(2, &["--validator", "listed twice"]);
     ceremony.split_with("--chain-id", "").refused(2, &["--chain-id", "empty"]);
     ceremony.nothing_written();
 }
@@ -150,9 +154,9 @@ fn refuses_key_files_that_are_not_one_ed25519_key() {
         ("PubKeyEd25519", "PubKeySecp256k1", "tendermint/PubKeySecp256k1"),
         (private.as_str(), "AAAA", "64 bytes in base64"),
         (private.as_str(), "???", "64 bytes in base64"),
-        ("\"AAEC", "\"BAEC", "do not belong together"),
-        ("\"A6EH", "\"B6EH", "put together from two"),
-        ("56475AA7", "56475AA8", "is not that of its key"),
+        ("\"AAEC", "\"BAEC", "halves of priv_key do not match"),
+        ("\"A6EH", "\"B6EH", "mixes two different keys"),
+        ("56475AA7", "56475AA8", "does not match the key's address"),
         ("priv_key", "private", "not a priv_validator_key.json"),
     ] {
         let text = key_file().replace(from, to);
@@ -164,7 +168,7 @@ fn refuses_key_files_that_are_not_one_ed25519_key() {
         assert!(!ended.stderr.contains(&private), "{}", ended.stderr);
     }
     let path = ceremony.path("absent.json");
-    ceremony.split_with("--key-file", &path).refused(2, &["--key-file", &path, "cannot be read"]);
+    ceremony.split_with("--key-file", &path).refused(2, &["--key-file", &path, "cannot read"]);
     ceremony.nothing_written();
 }
 
@@ -172,11 +176,11 @@ fn refuses_key_files_that_are_not_one_ed25519_key() {
 fn refuses_state_files_that_are_unreadable_wrong_or_empty() {
     let ceremony = Ceremony::new();
     for (text, says) in [
-        ("{}", "not a priv_validator_state.json"),
+        ("{}", "not a valid CometBFT state file (priv_validator_state.json)"),
         (r#"{"height":"-1","round":0,"step":1}"#, "negative"),
         (r#"{"height":"5","round":0,"step":4}"#, "step 4"),
         (r#"{"height":"0","round":0,"step":0}"#, "--never-signed"),
-        (r#"{"height":"0","round":1,"step":3}"#, "contradicts itself"),
+        (r#"{"height":"0","round":1,"step":3}"#, "is inconsistent"),
     ] {
         ceremony.write("bad.json", text);
         let path = ceremony.path("bad.json");
@@ -191,11 +195,11 @@ fn refuses_state_files_that_are_unreadable_wrong_or_empty() {
 fn never_overwrites_a_home() {
     let ceremony = Ceremony::new();
     fs::create_dir_all(ceremony.home(9)).unwrap();
-    ceremony.split().refused(3, &["cosigner-9", "never overwritten"]);
+    ceremony.split().refused(3, &["cosigner-9", "will not be overwritten"]);
     fs::remove_dir(ceremony.home(9)).unwrap();
     ceremony.split().done();
     let before = fs::read(ceremony.home(1).join("cluster.toml")).unwrap();
-    ceremony.split().refused(3, &["cosigner-1", "never overwritten"]);
+    ceremony.split().refused(3, &["cosigner-1", "will not be overwritten"]);
     assert_eq!(fs::read(ceremony.home(1).join("cluster.toml")).unwrap(), before);
     assert_eq!(fs::read_dir(ceremony.path("out")).unwrap().count(), 3);
 }
@@ -225,7 +229,7 @@ fn warns_of_a_key_file_that_others_may_read() {
     let loose = fs::Permissions::from_mode(0o644);
     fs::set_permissions(ceremony.path("key.json"), loose).unwrap();
     let ended = ceremony.split();
-    assert!(ended.stderr.contains("warning: ") && ended.stderr.contains("mode 0644"));
+    assert!(ended.stderr.contains("warning: ") && ended.stderr.contains("permissions 0644"));
     ended.done();
 }
 
@@ -242,7 +246,7 @@ fn starts_with_no_watermark_only_after_being_told_where_the_chain_is() {
     init(&["--chain-id", "other-1", "--height", "9"]).refused(2, &["other-1", CHAIN]);
     init(&["--chain-id", CHAIN, "--height", "777"]).done();
     assert!(ceremony.check(1).done().contains("watermark 777/"));
-    init(&["--chain-id", CHAIN, "--never-signed"]).refused(3, &["exists already"]);
+    init(&["--chain-id", CHAIN, "--never-signed"]).refused(3, &["already exists"]);
     let shown = cosigner(&["state", "show", "--json", "--home", &home]).done();
     let shown: serde_json::Value = serde_json::from_str(&shown).unwrap();
     assert_eq!(shown[0]["chain_id"], CHAIN);
@@ -255,7 +259,7 @@ fn refuses_the_watermark_database_and_keys_of_nobody() {
     let ceremony = Ceremony::new();
     ceremony.split().done();
     fs::remove_dir_all(ceremony.home(1).join("state/db")).unwrap();
-    ceremony.check(1).refused(3, &["state/db", "never brought back"]);
+    ceremony.check(1).refused(3, &["state/db", "Never restore state/ from a backup"]);
     fs::remove_dir_all(ceremony.home(2).join("state")).unwrap();
     ceremony.check(2).refused(3, &["cosigner-2/state", "not found"]);
     fs::remove_dir_all(ceremony.home(3).join("keys")).unwrap();
@@ -271,8 +275,10 @@ fn refuses_the_keys_of_another_home() {
     fs::rename(&one, &aside).unwrap();
     fs::rename(&two, &one).unwrap();
     fs::rename(&aside, &two).unwrap();
-    ceremony.check(1).refused(3, &["id = 1", "keys of member 2", "put back those of this home"]);
-    ceremony.check(2).refused(3, &["id = 2", "keys of member 1"]);
+    ceremony
+        .check(1)
+        .refused(3, &["id = 1", "keys of cosigner 2", "restore this cosigner's own keys/"]);
+    ceremony.check(2).refused(3, &["id = 2", "keys of cosigner 1"]);
 }
 
 #[test]
@@ -282,7 +288,7 @@ fn refuses_keys_of_another_ceremony() {
     theirs.split().done();
     fs::remove_dir_all(ours.home(1).join("keys")).unwrap();
     fs::rename(theirs.home(1).join("keys"), ours.home(1).join("keys")).unwrap();
-    ours.check(1).refused(3, &["cluster.toml", "certificate of member 1"]);
+    ours.check(1).refused(3, &["cluster.toml", "certificate of cosigner 1"]);
 }
 
 #[test]
@@ -294,18 +300,18 @@ fn refuses_an_edited_member_list_but_for_addresses() {
     ceremony.check(1).done();
 
     ceremony.edit(1, "cluster.toml", "threshold = 3", "threshold = 2");
-    let says = ["cluster.toml", "threshold is 2-of-3, sealed is 3-of-3", "from another member"];
+    let says = ["cluster.toml", "threshold is 2-of-3, expected 3-of-3", "from another cosigner"];
     ceremony.check(1).refused(3, &says);
     ceremony.edit(1, "cluster.toml", "threshold = 2", "threshold = 1");
-    ceremony.check(1).refused(2, &["cluster.toml:", "1 of 3 is unsafe"]);
+    ceremony.check(1).refused(2, &["cluster.toml:", "1-of-3 threshold is unsafe"]);
 
     let text = fs::read_to_string(ceremony.home(2).join("cluster.toml")).unwrap();
     let pin = text.lines().filter(|line| line.starts_with("certificate")).nth(2).unwrap();
     ceremony.edit(2, "cluster.toml", pin, &format!("certificate = \"sha256:{}\"", "ab".repeat(32)));
-    ceremony.check(2).refused(3, &["certificate of member 3 is sha256:abab", "sealed is"]);
+    ceremony.check(2).refused(3, &["certificate of cosigner 3 is sha256:abab", "expected sha256:"]);
 
     ceremony.edit(3, "cluster.toml", "generation = 1", "generation = 2");
-    ceremony.check(3).refused(3, &["renewed (generation 1, and cluster.toml has 2)"]);
+    ceremony.check(3).refused(3, &["reshare (share generation 1, but cluster.toml has 2)"]);
 }
 
 #[test]
@@ -330,10 +336,10 @@ fn refuses_a_home_that_is_in_use() {
     let ceremony = Ceremony::new();
     ceremony.split().done();
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
-    assert!(ceremony.check(1).done().contains("A node runs with this home"));
+    assert!(ceremony.check(1).done().contains("The cosigner is running"));
     let home = ceremony.home(1).display().to_string();
     let init = ["state", "init", "--home", &home, "--chain-id", CHAIN, "--never-signed"];
-    cosigner(&init).refused(3, &["another process uses this home"]);
+    cosigner(&init).refused(3, &["another process is using this home"]);
     cosigner(&["state", "show", "--home", &home]).done();
     drop(held);
     ceremony.check(1).done();
@@ -346,11 +352,11 @@ fn refuses_bad_configuration_with_file_and_line() {
     ceremony.edit(1, "cosigner.toml", "listen = ", "listn = ");
     ceremony.check(1).refused(2, &["cosigner.toml:4: ", "did you mean `listen`?"]);
     ceremony.edit(2, "cosigner.toml", "\"threshold\"", "\"vault\"");
-    ceremony.check(2).refused(2, &["cosigner.toml:", "vault", "file, pkcs11 and awskms"]);
+    ceremony.check(2).refused(2, &["cosigner.toml:", "vault", "file, pkcs11 or awskms"]);
     ceremony.edit(2, "cosigner.toml", "\"vault\"", "\"file\", path = \"key.json\"");
-    ceremony.check(2).refused(2, &["cosigner.toml", "split into shares", "\"threshold\""]);
+    ceremony.check(2).refused(2, &["cosigner.toml", "lists a split key", "\"threshold\""]);
     ceremony.edit(3, "cosigner.toml", "id = 3", "id = 4");
-    ceremony.check(3).refused(2, &["id = 4", "members 1 to 3"]);
+    ceremony.check(3).refused(2, &["id = 4", "lists only cosigners 1, 2 and 3"]);
     let nowhere = ceremony.path("nowhere");
     cosigner(&["config", "check", "--home", &nowhere]).refused(2, &["cosigner.toml: not found"]);
 }

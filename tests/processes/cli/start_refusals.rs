@@ -86,7 +86,7 @@ fn a_watermark_of_a_node_alone_with_one_slot_damaged_or_both_or_cut_off() {
     for (offsets, says) in [
         (vec![0], "slot 0 is damaged"),
         (vec![4096 + 479], "slot 1 is damaged"),
-        (vec![17, 4096 + 40], "both of its slots are damaged"),
+        (vec![17, 4096 + 40], "both slots are damaged"),
     ] {
         let mut bytes = whole.clone();
         for offset in offsets {
@@ -96,24 +96,29 @@ fn a_watermark_of_a_node_alone_with_one_slot_damaged_or_both_or_cut_off() {
         refused(&ceremony, 1, 3, &[CHAIN, says, "cosigner state raise --home"]);
     }
     fs::write(ceremony.watermark(1), &whole[..5000]).unwrap();
-    refused(&ceremony, 1, 3, &["5000 bytes long", "cosigner state raise --home"]);
+    refused(&ceremony, 1, 3, &["has 5000 bytes", "cosigner state raise --home"]);
 }
 
 #[test]
 fn the_keys_of_another_home() {
     let ceremony = split(1);
     copy(&ceremony.home(2).join("keys"), &ceremony.home(1).join("keys"));
-    refused(&ceremony, 1, 3, &["keys of member 2", "id = 1", "put back those of this home"]);
+    refused(
+        &ceremony,
+        1,
+        3,
+        &["keys of cosigner 2", "id = 1", "restore this cosigner's own keys/"],
+    );
     // An id to match does not make them this home's: now the state is another member's.
     ceremony.edit(1, "cosigner.toml", "id = 1", "id = 2");
-    refused(&ceremony, 1, 3, &["state of member 1", "this home is member 2", "own state/"]);
+    refused(&ceremony, 1, 3, &["state belongs to cosigner 1", "this is cosigner 2", "own state/"]);
 }
 
 #[test]
 fn damaged_keys() {
     let ceremony = split(1);
     fs::write(ceremony.home(1).join("keys/db"), [0x5a; 9000]).unwrap();
-    ceremony.start(1, &[]).refused(3, &["cosigner-1/keys", "bring keys/ (never state/) back"]);
+    ceremony.start(1, &[]).refused(3, &["cosigner-1/keys", "Restore keys/ (never state/)"]);
 }
 
 #[test]
@@ -123,9 +128,9 @@ fn the_state_of_another_member_or_of_another_split() {
     copy(&ceremony.home(2).join("state"), &own);
     fs::write(own.join("lock"), "").unwrap();
     set_mode(&own.join("lock"), 0o600);
-    refused(&ceremony, 1, 3, &["state of member 2", "this home is member 1", "own state/"]);
+    refused(&ceremony, 1, 3, &["state belongs to cosigner 2", "this is cosigner 1", "own state/"]);
     copy(&other.home(1).join("state"), &own);
-    refused(&ceremony, 1, 3, &["another split", "wrote together with these keys/"]);
+    refused(&ceremony, 1, 3, &["a different key split", "created together with this keys/"]);
 }
 
 #[test]
@@ -145,16 +150,31 @@ fn a_state_without_its_incarnation_or_owner_or_database() {
         };
         store.commit_blocking(batch).unwrap();
         drop(store);
-        refused(&ceremony, 1, 3, &["state/db", why, "never brought back", "cosigner state rejoin"]);
+        refused(
+            &ceremony,
+            1,
+            3,
+            &["state/db", why, "Never restore state/ from a backup", "cosigner state rejoin"],
+        );
     };
-    spoil(b"own", &[], "no record of this node's incarnation");
-    spoil(b"own", &own[1..], "has 23 bytes, not 24");
-    spoil(b"owner", &[], "no record of the member that it belongs to");
-    spoil(b"owner", &owner[..33], "has 33 bytes, not 34");
+    spoil(b"own", &[], "no record of this cosigner's incarnation");
+    spoil(b"own", &own[1..], "has 23 bytes instead of 24");
+    spoil(b"owner", &[], "no record of the state's owner");
+    spoil(b"owner", &owner[..33], "has 33 bytes instead of 34");
     fs::remove_dir_all(&path).unwrap();
-    refused(&ceremony, 1, 3, &["state/db", "never brought back", "cosigner state rejoin"]);
+    refused(
+        &ceremony,
+        1,
+        3,
+        &["state/db", "Never restore state/ from a backup", "cosigner state rejoin"],
+    );
     fs::remove_dir_all(ceremony.home(1).join("state")).unwrap();
-    let says = ["cosigner-1/state", "not found", "never brought back", "cosigner state rejoin"];
+    let says = [
+        "cosigner-1/state",
+        "not found",
+        "Never restore state/ from a backup",
+        "cosigner state rejoin",
+    ];
     refused(&ceremony, 1, 3, &says);
 }
 
@@ -164,19 +184,19 @@ fn an_edited_member_list() {
     ceremony.split_with("--threshold", "3").done();
     ceremony.check(1).done();
     ceremony.edit(1, "cluster.toml", "threshold = 3", "threshold = 2");
-    refused(&ceremony, 1, 3, &["threshold is 2-of-3, sealed is 3-of-3", "from another member"]);
+    refused(&ceremony, 1, 3, &["threshold is 2-of-3, expected 3-of-3", "from another cosigner"]);
     ceremony.edit(1, "cluster.toml", "threshold = 2", "threshold = 3");
     let text = fs::read_to_string(ceremony.home(1).join("cluster.toml")).unwrap();
     let pins = text.lines().filter(|line| line.starts_with("certificate"));
     for (member, pin) in (1..).zip(pins) {
         let other = format!("certificate = \"sha256:{}\"", "ab".repeat(32));
         ceremony.edit(1, "cluster.toml", pin, &other);
-        let whose = format!("certificate of member {member} is sha256:abab");
-        refused(&ceremony, 1, 3, &[&whose, "from another member"]);
+        let whose = format!("certificate of cosigner {member} is sha256:abab");
+        refused(&ceremony, 1, 3, &[&whose, "from another cosigner"]);
         ceremony.edit(1, "cluster.toml", &other, pin);
     }
     fs::remove_file(ceremony.home(1).join("cluster.toml")).unwrap();
-    refused(&ceremony, 1, 2, &["cluster.toml: not found", "from another member"]);
+    refused(&ceremony, 1, 2, &["cluster.toml: not found", "from another cosigner"]);
 }
 
 #[test]
@@ -226,7 +246,7 @@ impl Drop for Running {
 fn a_home_that_another_process_runs() {
     let ceremony = split(1);
     let running = Running::start(&ceremony, 1);
-    let says = ["another process uses this home", "stop the other one"];
+    let says = ["another process is using this home", "Stop the other process"];
     ceremony.start(1, &[]).refused(3, &says);
     ceremony.state(1, &["raise", "--height", "99999"]).refused(3, &says);
     ceremony.state(1, &["show"]).done();
@@ -257,7 +277,7 @@ fn the_status_of_a_node_that_does_not_run() {
         let ask = ["status", "--home", &home, "--ops-listen", &address];
         cosigner(&[&ask, form].concat()).refused(1, &says);
     }
-    cosigner(&["status", "--home", &home, "--ops-listen", ""]).refused(2, &["switched off"]);
+    cosigner(&["status", "--home", &home, "--ops-listen", ""]).refused(2, &["is disabled"]);
 }
 
 #[test]

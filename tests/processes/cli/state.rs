@@ -32,7 +32,7 @@ fn flip(ceremony: &Ceremony, id: usize, offsets: &[usize]) {
 
 /// Takes the command after "In full: " out of an error, and runs it with a height for H.
 fn as_told(stderr: &str, height: &str) -> ceremony::Ended {
-    let (_, command) = stderr.split_once("In full: cosigner ").unwrap();
+    let (_, command) = stderr.split_once("Full command: cosigner ").unwrap();
     let words: Vec<&str> =
         command.split_whitespace().map(|word| if word == "H" { height } else { word }).collect();
     cosigner(&words)
@@ -45,15 +45,15 @@ fn a_raise_goes_up_and_never_down() {
         |height: &str| ceremony.state(1, &["raise", "--chain-id", CHAIN, "--height", height]);
     let before = fs::read(ceremony.watermark(1)).unwrap();
     for lower in ["1", "12344"] {
-        raise(lower).refused(3, &[CHAIN, "12345/2/3", "never goes down", "has not reached yet"]);
+        raise(lower).refused(3, &[CHAIN, "12345/2/3", "is never lowered", "has not reached"]);
     }
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), before, "a refusal writes nothing");
     // Its own height is above 12345/2/3: later rounds of it are closed.
     let done = raise("12345").done();
     assert!(done.contains("before: watermark 12345/2/3"), "{done}");
     assert!(done.contains("nothing at or below height 12345"), "{done}");
-    assert!(done.contains("other cosigners of this cluster to 12345"), "{done}");
-    raise("12345").refused(3, &["12345", "never goes down", "has not reached yet"]);
+    assert!(done.contains("other cosigners to height 12345"), "{done}");
+    raise("12345").refused(3, &["12345", "is never lowered", "has not reached"]);
     raise("20000").done();
     raise("19999").refused(3, &["20000"]);
     assert_eq!(height(&ceremony, 1), 20000);
@@ -84,14 +84,10 @@ fn a_watermark_with_one_damaged_slot_is_mended_as_the_error_says() {
     refused.refused(3, &["slot 0 is damaged", "12345/2/3"]);
     ceremony.state(1, &["show"]).refused(3, &["slot 0 is damaged"]);
     // What is lost is above what can be read.
-    as_told(&refused.stderr, "12345")
-        .refused(3, &["older than what is lost", "has not reached yet"]);
+    as_told(&refused.stderr, "12345").refused(3, &["older than the lost part", "has not reached"]);
     ceremony.check(1).refused(3, &["slot 0 is damaged"]);
     let done = as_told(&refused.stderr, "12400").done();
-    assert!(
-        done.contains("before: damaged; what could be read of it: watermark 12345/2/3"),
-        "{done}"
-    );
+    assert!(done.contains("before: damaged (readable part: watermark 12345/2/3)"), "{done}");
     assert!(ceremony.check(1).done().contains("watermark 12400/max"));
 }
 
@@ -100,12 +96,12 @@ fn a_watermark_with_nothing_left_to_read_is_mended_as_the_error_says() {
     let ceremony = alone();
     flip(&ceremony, 1, &[100, 4196]);
     let refused = ceremony.check(1);
-    refused.refused(3, &["both of its slots are damaged"]);
+    refused.refused(3, &["both slots are damaged"]);
     as_told(&refused.stderr, "12400").done();
     assert_eq!(height(&ceremony, 1), 12400);
     fs::OpenOptions::new().write(true).open(ceremony.watermark(1)).unwrap().set_len(77).unwrap();
     let refused = ceremony.check(1);
-    refused.refused(3, &["77 bytes long"]);
+    refused.refused(3, &["has 77 bytes"]);
     as_told(&refused.stderr, "12500").done();
     assert!(ceremony.check(1).done().contains("watermark 12500/max"));
 }
@@ -116,7 +112,7 @@ fn a_damaged_watermark_of_a_member_is_shown_as_such_and_raised_too() {
     let ceremony = split();
     flip(&ceremony, 1, &[100]);
     let checked = ceremony.check(1).done();
-    assert!(checked.contains("damaged: a start asks the others"), "{checked}");
+    assert!(checked.contains("damaged: state recovery runs at the next start"), "{checked}");
     ceremony.state(1, &["show"]).refused(3, &["slot 0 is damaged"]);
     ceremony.state(1, &["raise", "--height", "12400"]).done();
     let checked = ceremony.check(1).done();
@@ -134,7 +130,7 @@ fn a_missing_watermark_is_made_by_init_as_the_error_says_and_not_by_raise() {
     as_told(&refused.stderr, "12400").done();
     assert!(ceremony.check(1).done().contains("watermark 12400/max"));
     let again = ceremony.state(1, &["init", "--height", "12500"]);
-    again.refused(3, &["exists already", "state raise"]);
+    again.refused(3, &["already exists", "state raise"]);
 }
 
 #[test]
@@ -142,7 +138,7 @@ fn a_home_in_use_is_not_raised() {
     let ceremony = split();
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     let refused = ceremony.state(1, &["raise", "--height", "99999"]);
-    refused.refused(3, &["another process uses this home", "stop the other one"]);
+    refused.refused(3, &["another process is using this home", "Stop the other process"]);
     drop(held);
     assert_eq!(height(&ceremony, 1), 12345);
 }
@@ -154,13 +150,13 @@ fn the_state_of_another_member_is_neither_raised_nor_begun() {
     fs::remove_dir_all(&one).unwrap();
     fs::rename(&two, &one).unwrap();
     let raise = ceremony.state(1, &["raise", "--height", "99999"]);
-    raise.refused(3, &["state of member 2", "this home is member 1"]);
+    raise.refused(3, &["state belongs to cosigner 2", "this is cosigner 1"]);
     assert_eq!(height(&ceremony, 1), 12345);
     fs::remove_file(ceremony.watermark(1)).unwrap();
     let init = ceremony.state(1, &["init", "--height", "99999"]);
-    init.refused(3, &["state of member 2", "this home is member 1"]);
+    init.refused(3, &["state belongs to cosigner 2", "this is cosigner 1"]);
     // Nor is a watermark put where a state is lost as a whole.
     fs::remove_dir_all(one.join("db")).unwrap();
     let init = ceremony.state(1, &["init", "--height", "99999"]);
-    init.refused(3, &["state/db", "never brought back"]);
+    init.refused(3, &["state/db", "Never restore state/ from a backup"]);
 }

@@ -126,7 +126,10 @@ fn a_lost_watermark_is_not_made_from_a_file_below_a_signature_on_the_same_disk()
         run(cluster.home(1), &["state", "import", "--from", "cometbft", "-"], &file)
     };
     let (code, said) = import(4);
-    assert!(code == 3 && said.contains("this disk has a signature of the key at"), "{said}");
+    assert!(
+        code == 3 && said.contains("this disk has a later signature from the key, at"),
+        "{said}"
+    );
     assert_eq!(import(7).0, 0);
 }
 

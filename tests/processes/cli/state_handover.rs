@@ -23,7 +23,7 @@ fn a_ceiling_is_set_shown_changed_and_cleared() {
     assert_eq!(shown(&ceremony)["ceiling"], Value::Null);
     let done = ceremony.state(1, &["ceiling", "--height", "20000"]).done();
     assert!(done.contains("ceiling before: none\nceiling now: 20000\n"), "{done}");
-    assert!(done.contains("all cosigners of this cluster the same ceiling"), "{done}");
+    assert!(done.contains("the same ceiling on every cosigner of the cluster"), "{done}");
     assert_eq!(shown(&ceremony)["ceiling"], 20_000);
     let text = ceremony.state(1, &["show"]).done();
     assert!(text.contains("ceiling 20000, nothing above this height is signed"), "{text}");
@@ -31,8 +31,8 @@ fn a_ceiling_is_set_shown_changed_and_cleared() {
     assert!(ceremony.check(1).done().contains("watermark 12345/2/3, ceiling 20000\n"));
     let done = ceremony.state(1, &["ceiling", "--chain-id", CHAIN, "--height", "12000"]).done();
     assert!(done.contains("ceiling before: 20000\nceiling now: 12000\n"), "{done}");
-    assert!(done.contains("signs nothing at all any more"), "{done}");
-    assert!(done.contains("The next signer must not begin right above this ceiling"), "{done}");
+    assert!(done.contains("will sign nothing for this chain"), "{done}");
+    assert!(done.contains("Do NOT start the new signer just above the ceiling"), "{done}");
     let done = ceremony.state(1, &["ceiling", "--clear"]).done();
     assert!(done.contains("ceiling before: 12000\nceiling now: none\n"), "{done}");
     assert_eq!(shown(&ceremony)["ceiling"], Value::Null);
@@ -47,7 +47,7 @@ fn a_ceiling_survives_a_mended_watermark() {
     bytes[100] ^= 1;
     fs::write(ceremony.watermark(1), &bytes).unwrap();
     let refused = ceremony.state(1, &["ceiling", "--clear"]);
-    refused.refused(3, &["slot 0 is damaged", "In full: cosigner state raise"]);
+    refused.refused(3, &["slot 0 is damaged", "Full command: cosigner state raise"]);
     ceremony.state(1, &["raise", "--height", "13000"]).done();
     assert_eq!(shown(&ceremony)["ceiling"], 20_000);
 }
@@ -62,7 +62,7 @@ fn a_ceiling_needs_one_of_its_flags_and_the_home_for_itself() {
     ceremony.state(1, &other).refused(2, &["other-1", CHAIN]);
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     let refused = ceremony.state(1, &["ceiling", "--height", "20000"]);
-    refused.refused(3, &["another process uses this home"]);
+    refused.refused(3, &["another process is using this home"]);
     drop(held);
     assert_eq!(shown(&ceremony)["ceiling"], Value::Null);
 }
@@ -87,7 +87,11 @@ fn without_a_signature_neither_it_nor_sign_bytes_are_exported_and_that_is_said()
     let exported = ceremony.state(1, &["export", "--disk-is-never-restored"]);
     assert_eq!(exported.code, 0, "{}", exported.stderr);
     assert_eq!(exported.stdout, "{\n  \"height\": \"12345\",\n  \"round\": 2,\n  \"step\": 3\n}\n");
-    for says in ["never signs exactly this step", "must stay stopped", "from at least 2"] {
+    for says in [
+        "refuse to sign this exact step",
+        "Keep this cosigner stopped",
+        "from every cosigner (at least 2",
+    ] {
         assert!(exported.stderr.contains(says), "{}", exported.stderr);
     }
     // The bytes alone, known from an import, are not enough either.
@@ -131,7 +135,7 @@ fn a_ceiling_outlives_an_export_that_is_taken_back() {
     let shown = ceremony.state(1, &["show"]).done();
     assert!(shown.contains("handed over to another signer"), "{shown}");
     let raised = ceremony.state(1, &["ceiling", "--height", "30000"]);
-    raised.refused(3, &["handed over", "nothing was changed"]);
+    raised.refused(3, &["handed over", "Nothing was changed"]);
     ceremony.write("back.json", &exported);
     ceremony.state(1, &["import", "--from", "cometbft", &ceremony.path("back.json")]).done();
     let shown = ceremony.state(1, &["show"]).done();
@@ -150,12 +154,12 @@ fn an_export_makes_a_private_file_and_never_overwrites_one() {
     ceremony.state(1, &["raise", "--height", "14000"]).done();
     ceremony
         .state(1, &["export", "--disk-is-never-restored", "--out", &out])
-        .refused(3, &["exists already", "another name"]);
+        .refused(3, &["already exists", "another name"]);
     assert_eq!(fs::read_to_string(&out).unwrap(), before);
     let nowhere = ceremony.path("no/such/place.json");
     ceremony
         .state(1, &["export", "--disk-is-never-restored", "--out", &nowhere])
-        .refused(1, &["cannot be written"]);
+        .refused(1, &["cannot write the file"]);
 }
 
 #[test]
@@ -164,11 +168,11 @@ fn what_is_in_use_or_damaged_is_not_exported() {
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     ceremony
         .state(1, &["export", "--disk-is-never-restored"])
-        .refused(3, &["another process uses this home"]);
+        .refused(3, &["another process is using this home"]);
     drop(held);
     fs::write(ceremony.watermark(1), b"short").unwrap();
     let refused = ceremony.state(1, &["export", "--disk-is-never-restored"]);
-    refused.refused(3, &["5 bytes long", "state raise"]);
+    refused.refused(3, &["has 5 bytes", "state raise"]);
     assert_eq!(refused.stdout, "");
 }
 
@@ -179,7 +183,7 @@ fn a_reset_is_done_only_after_the_chain_id_was_typed() {
     let before = fs::read(ceremony.watermark(1)).unwrap();
     for typed in ["", "\n", "yes\n", "test-chain-\n", "test-chain-1 \n", "test-chain-11\n"] {
         let refused = reset(&ceremony, CHAIN, typed);
-        let says = ["12345/2/3", "double sign", "All cosigners", "nothing was changed", CHAIN];
+        let says = ["12345/2/3", "DOUBLE SIGN", "Stop all cosigners", "Nothing was changed", CHAIN];
         refused.refused(3, &says);
         assert_eq!(refused.stdout, "");
     }
@@ -205,7 +209,7 @@ fn a_reset_needs_a_chain_of_this_home_by_name_and_the_home_for_itself() {
     reset(&ceremony, "other-1", "other-1\n").refused(2, &["other-1", CHAIN]);
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
     let refused = reset(&ceremony, CHAIN, "test-chain-1\n");
-    refused.refused(3, &["another process uses this home"]);
+    refused.refused(3, &["another process is using this home"]);
     drop(held);
     assert!(ceremony.check(1).done().contains("watermark 12345/2/3"));
     fs::remove_file(ceremony.watermark(1)).unwrap();
@@ -232,20 +236,20 @@ fn a_node_alone_has_the_same_commands() {
     let text = lone.state(&["show"]).done();
     assert!(text.contains("watermark 150/max") && text.contains("ceiling 200"), "{text}");
     let exported = lone.state(&["export", "--disk-is-never-restored"]);
-    assert!(exported.stderr.contains("must stay stopped"), "{}", exported.stderr);
-    assert!(!exported.stderr.contains("cosigners sign"), "{}", exported.stderr);
+    assert!(exported.stderr.contains("Keep this cosigner stopped"), "{}", exported.stderr);
+    assert!(!exported.stderr.contains("cosigners can sign"), "{}", exported.stderr);
     let text = exported.done();
     assert_eq!(as_file_pv(&text), (150, i32::MAX, 3));
     let exported = lone.write("exported.json", &text);
     let done = lone.state(&["import", "--from", "cometbft", &exported]).done();
     assert!(done.contains("nothing to raise"), "{done}");
     let reset = ["reset", "--chain-id", CHAIN];
-    lone.told("no\n", &reset).refused(3, &["nothing was changed"]);
+    lone.told("no\n", &reset).refused(3, &["Nothing was changed"]);
     let refused = lone.told("no\n", &reset);
-    assert!(!refused.stderr.contains("All cosigners"), "{}", refused.stderr);
+    assert!(!refused.stderr.contains("Stop all cosigners"), "{}", refused.stderr);
     assert!(!refused.stderr.contains("HANDED OVER"), "{}", refused.stderr);
     lone.state(&["export", "--disk-is-never-restored"]).done();
-    lone.told("no\n", &reset).refused(3, &["THIS CHAIN WAS HANDED OVER"]);
+    lone.told("no\n", &reset).refused(3, &["THIS CHAIN IS HANDED OVER"]);
     lone.told("test-chain-1\n", &reset).done();
     assert!(lone.state(&["show"]).done().contains("never signed"));
     let done = lone.state(&["import", "--from", "cometbft", &exported]).done();

@@ -48,14 +48,14 @@ fn every_programs_file_raises_the_watermark_and_brings_its_sign_bytes() {
         let now = format!("{}/0/3", height(&ceremony));
         assert!(done.contains(&format!("before: watermark {last}")), "{from}: {done}");
         assert!(done.contains(&format!("now: watermark {now}\n")), "{from}: {done}");
-        assert!(done.contains("into the other cosigners"), "{done}");
+        assert!(done.contains("into every other cosigner"), "{done}");
         assert_eq!(shown(&ceremony)["signbytes"], signbytes, "{from}");
         last = now;
     }
     assert!(ceremony.check(1).done().contains("watermark 13004/0/3"));
     // tmkms knows no sign bytes, and counts steps from 0.
     let done = one(&ceremony, "tmkms", tmkms(13_005, 1)).done();
-    assert!(done.contains("now: watermark 13005/0/2, not known what was signed there"), "{done}");
+    assert!(done.contains("now: watermark 13005/0/2, signed content unknown"), "{done}");
     assert_eq!(shown(&ceremony)["signbytes"], Value::Null);
 }
 
@@ -72,7 +72,7 @@ fn the_watermark_is_never_lowered_and_equal_files_change_nothing() {
     ];
     for (from, text, says) in lower {
         let refused = one(&ceremony, from, text);
-        refused.refused(3, &[CHAIN, "13000/0/3", says, "never goes down"]);
+        refused.refused(3, &[CHAIN, "13000/0/3", says, "is never lowered"]);
     }
     let done = one(&ceremony, "cometbft", newest.cometbft()).done();
     assert!(done.contains("nothing to raise: watermark 13000/0/3\n"), "{done}");
@@ -104,7 +104,7 @@ fn where_files_or_the_home_disagree_on_one_step_its_content_is_not_known() {
         ("2_share_sign_state.json", other.share()),
     ];
     let done = import(&ceremony, "horcrux", &files).done();
-    assert!(done.contains("now: watermark 13000/0/3, not known what was signed there"), "{done}");
+    assert!(done.contains("now: watermark 13000/0/3, signed content unknown"), "{done}");
     // Neither of them brings it back.
     let done = one(&ceremony, "cometbft", one_block.cometbft()).done();
     assert!(done.contains("nothing to raise"), "{done}");
@@ -140,7 +140,7 @@ fn another_chain_and_another_key_are_refused() {
 fn a_file_without_sign_bytes_is_refused_if_its_path_names_another_chain() {
     let ceremony = split();
     let refused = import(&ceremony, "tmkms", &[("other-1-consensus.json", tmkms(13_000, 2))]);
-    refused.refused(3, &["of chain other-1", &format!("copy it to {CHAIN}.json")]);
+    refused.refused(3, &["is for chain other-1", &format!("copy it to {CHAIN}.json")]);
     assert_eq!(height(&ceremony), 12_345);
     import(&ceremony, "tmkms", &[(&format!("{CHAIN}.json"), tmkms(13_000, 2))]).done();
     // Sign bytes count more than a name.
@@ -153,10 +153,22 @@ fn a_file_without_sign_bytes_is_refused_if_its_path_names_another_chain() {
 fn what_is_no_state_file_is_refused_with_another_way() {
     let ceremony = split();
     let cases = [
-        ("cometbft", tmkms(13_000, 2), "state.json of CometBFT"),
-        ("tmkms", Precommit::new(CHAIN, 13_000, 1).cometbft(), "state.json of tmkms"),
-        ("horcrux", "{}".to_owned(), "share_sign_state.json of Horcrux"),
-        ("cometkms", r#"{"is_leader":true}"#.to_owned(), "state.json of CometKMS"),
+        ("cometbft", tmkms(13_000, 2), "CometBFT state file (priv_validator_state.json)"),
+        (
+            "tmkms",
+            Precommit::new(CHAIN, 13_000, 1).cometbft(),
+            "tmkms state file (priv_validator_state.json)",
+        ),
+        (
+            "horcrux",
+            "{}".to_owned(),
+            "Horcrux state file (priv_validator_state.json or share_sign_state.json)",
+        ),
+        (
+            "cometkms",
+            r#"{"is_leader":true}"#.to_owned(),
+            "CometKMS state file (priv_validator_state.json)",
+        ),
         ("kms", r#"{"height":"5","round":0,"step":7}"#.to_owned(), "step 7"),
     ];
     for (from, text, says) in cases {
@@ -180,7 +192,7 @@ fn a_home_without_a_watermark_begins_with_the_import_but_never_from_nothing() {
     one(&ceremony, "cometbft", fresh).refused(3, &["never signed", "init --never-signed"]);
     ceremony.check(1).refused(3, &["does not exist"]);
     let done = one(&ceremony, "tmkms", tmkms(13_000, 2)).done();
-    assert!(done.contains("began with watermark 13000/0/3"), "{done}");
+    assert!(done.contains("created watermark 13000/0/3"), "{done}");
     assert!(ceremony.check(1).done().contains("watermark 13000/0/3"));
 }
 
@@ -189,7 +201,7 @@ fn a_damaged_watermark_is_not_imported_into() {
     let ceremony = split();
     fs::write(ceremony.watermark(1), b"short").unwrap();
     let refused = one(&ceremony, "tmkms", tmkms(13_000, 2));
-    refused.refused(3, &["5 bytes long", "state raise", "In full: cosigner state raise"]);
+    refused.refused(3, &["has 5 bytes", "state raise", "Full command: cosigner state raise"]);
     assert_eq!(fs::read(ceremony.watermark(1)).unwrap(), b"short");
 }
 
@@ -201,7 +213,7 @@ fn an_import_keeps_the_ceiling_and_needs_the_home_for_itself() {
     ceremony.state(1, &["raise", "--height", "13500"]).done();
     assert_eq!(shown(&ceremony)["ceiling"], 14_000);
     let held = Home::new(&ceremony.home(1)).lock().unwrap();
-    one(&ceremony, "tmkms", tmkms(13_600, 2)).refused(3, &["another process uses this home"]);
+    one(&ceremony, "tmkms", tmkms(13_600, 2)).refused(3, &["another process is using this home"]);
     drop(held);
     assert_eq!(height(&ceremony), 13_500);
 }
@@ -216,10 +228,10 @@ fn a_node_alone_begins_with_an_import_and_is_never_lowered() {
     let theirs = Precommit::by([7; 32], CHAIN, 100, 1);
     import(&theirs.cometbft()).refused(3, &["another key"]);
     let done = import(&Precommit::new(CHAIN, 100, 1).cometbft()).done();
-    assert!(done.contains("began with watermark 100/0/3"), "{done}");
-    assert!(!done.contains("other cosigners"), "{done}");
+    assert!(done.contains("created watermark 100/0/3"), "{done}");
+    assert!(!done.contains("other cosigner"), "{done}");
     let refused = import(&Precommit::new(CHAIN, 99, 1).cometbft());
-    refused.refused(3, &["99/0/3", "100/0/3", "never goes down"]);
+    refused.refused(3, &["99/0/3", "100/0/3", "is never lowered"]);
     let done = import(&Precommit::new(CHAIN, 101, 1).cometbft()).done();
     assert!(done.contains("now: watermark 101/0/3"), "{done}");
 }

@@ -223,13 +223,13 @@ fn what_an_earlier_release_does_not_know_is_refused_before_anything_is_stored() 
     let before = [1, 2, 3].map(stored);
 
     let (code, said) = run(cluster.home(1), &["propose", "--threshold", "3", "--yes"], "");
-    assert!(code == 2 && said.contains("update member 3 first"), "{said}");
+    assert!(code == 2 && said.contains("upgrade cosigner 3 first"), "{said}");
     assert_eq!(run(cluster.home(2), &["approve", "--yes"], "").0, 2, "there is nothing to approve");
     let second = Second::new(&cluster);
     second.split(&cluster, &["--state-later"]);
     let said = [1, 2, 3].map(|id| second.import(&cluster, id));
     assert!(
-        said[1].1.contains("member 3")
+        said[1].1.contains("cosigner 3")
             && said.iter().any(|it| it.1.contains("release"))
             && said[2].0 != 0,
         "{said:?}"
@@ -237,7 +237,7 @@ fn what_an_earlier_release_does_not_know_is_refused_before_anything_is_stored() 
 
     let keygen = ["keygen", "--chain-id", "bls-1", "--threshold", "2", "--algorithm", "bls12_381"];
     let (code, said) = run(cluster.home(1), &keygen, "");
-    assert!(code != 0 && said.contains("member 3") && said.contains("release"), "{said}");
+    assert!(code != 0 && said.contains("cosigner 3") && said.contains("release"), "{said}");
 
     assert!([1, 2, 3].map(stored) == before);
     cluster.kill(2);

@@ -90,7 +90,7 @@ fn assert_added(ceremony: &Ceremony, chain: &str) {
             "{summary}"
         );
         assert!(
-            summary.contains(&format!("unix:///run/{chain}.sock of chain {chain}")),
+            summary.contains(&format!("unix:///run/{chain}.sock for chain {chain}")),
             "{summary}"
         );
         assert_eq!(read(ceremony, id, "cluster.toml"), read(ceremony, 1, "cluster.toml"));
@@ -126,7 +126,7 @@ fn joins_homes_at_hand_and_leaves_what_the_operator_wrote() {
     }
     let before = texts(&ceremony);
     let report = run(&join(&ceremony, SECOND)).done();
-    for says in [SECOND, "2-of-3", HEIGHT, "cosigner-3", "Stop the validator"] {
+    for says in [SECOND, "2-of-3", HEIGHT, "cosigner-3", "Stop the node or signer"] {
         assert!(report.contains(says), "no {says} in {report}");
     }
     assert_added(&ceremony, SECOND);
@@ -150,15 +150,17 @@ fn refuses_what_would_not_be_one_more_chain_of_this_cluster_and_changes_nothing(
     let before = texts(&ceremony);
     let all = homes(&ceremony);
     let some = |homes: &[&str]| run(&and(and(second(&ceremony, SECOND), &["--join"]), homes));
-    some(&[&all[0], &all[2]]).refused(2, &["that of member 2 is missing", "--members"]);
-    some(&[&all[0], &all[1], &all[1], &all[2]]).refused(2, &["named twice"]);
+    some(&[&all[0], &all[2]]).refused(2, &["cosigner 2 is missing", "--members"]);
+    some(&[&all[0], &all[1], &all[1], &all[2]]).refused(2, &["listed twice"]);
     let stranger = split();
     let theirs = stranger.home(3).display().to_string();
     some(&[&all[0], &all[1], &theirs]).refused(3, &["different cluster.toml"]);
-    run(&with(join(&ceremony, SECOND), "--threshold", "1")).refused(2, &["1 of 3 is unsafe"]);
+    run(&with(join(&ceremony, SECOND), "--threshold", "1"))
+        .refused(2, &["1-of-3 threshold is unsafe"]);
     run(&with(join(&ceremony, SECOND), "--key-file", &ceremony.path("key.json")))
-        .refused(3, &["is that of chain", CHAIN]);
-    run(&with(join(&ceremony, SECOND), "--chain-id", CHAIN)).refused(3, &["another key", CHAIN]);
+        .refused(3, &["already uses this key for chain", CHAIN]);
+    run(&with(join(&ceremony, SECOND), "--chain-id", CHAIN))
+        .refused(3, &["a different key", CHAIN]);
     run(&without(join(&ceremony, SECOND), "--state-height")).refused(2, &["--never-signed"]);
     run(&and(join(&ceremony, SECOND), &["--cosigner", "10.0.0.1:1"]))
         .refused(2, &["cannot be used"]);
@@ -166,7 +168,7 @@ fn refuses_what_would_not_be_one_more_chain_of_this_cluster_and_changes_nothing(
     run(&and(join(&ceremony, SECOND), &taken))
         .refused(2, &["26659", "duplicate [[validator]]", "Nothing"]);
     let lock = Home::new(&ceremony.home(2)).lock().unwrap();
-    run(&join(&ceremony, SECOND)).refused(3, &["cosigner-2", "another process uses this home"]);
+    run(&join(&ceremony, SECOND)).refused(3, &["cosigner-2", "another process is using this home"]);
     drop(lock);
     assert_eq!(texts(&ceremony), before);
     for id in 1..=3 {
@@ -184,17 +186,19 @@ fn refuses_what_is_no_home_and_no_list_of_members_with_what_to_give() {
     let wrong = ceremony.path("nowhere");
     for verb in [second(&ceremony, SECOND), without(ceremony.init_args(0), "--home")] {
         let ended = run(&and(verb, &["--join", &all[0], &all[1], &wrong]));
-        ended
-            .refused(2, &["--join: ", "nowhere/cosigner.toml: not found", "the cluster's members"]);
+        ended.refused(
+            2,
+            &["--join: ", "nowhere/cosigner.toml: not found", "the cosigners' home directories"],
+        );
         assert!(!ended.stderr.contains("--home"), "{}", ended.stderr);
     }
     for (given, says) in [
-        (format!("{}/cosigner.toml", all[0]), "not a list of members (line "),
+        (format!("{}/cosigner.toml", all[0]), "not a member list (line "),
         (all[0].clone(), "a directory"),
         (wrong.clone(), "not found"),
     ] {
         let ended = run(&with(members(&ceremony, SECOND), "--members", &given));
-        ended.refused(2, &["--members ", &given, says, "Give cluster.toml"]);
+        ended.refused(2, &["--members ", &given, says, "Pass the cluster.toml"]);
         assert!(!ended.stderr.contains("--home"), "{}", ended.stderr);
     }
     // A damaged list is named by its line, as everywhere.
@@ -229,7 +233,12 @@ fn a_node_alone_is_told_how_it_gets_another_chain() {
     let join = with(join, "--chain-id", SECOND);
     run(&join).refused(
         2,
-        &["signs alone", "second [[chain]]", "cosigner state init --home", "`cosigner init`"],
+        &[
+            "standalone signer",
+            "add a [[chain]] table",
+            "cosigner state init --home",
+            "`cosigner init`",
+        ],
     );
     // As it says.
     ceremony.write("second.json", &ceremony::key_file());
@@ -285,11 +294,11 @@ fn a_join_that_was_cut_off_is_finished_by_the_same_command() {
             // Where all lists have the chain and no home serves it, this would be its new key.
             if lists < 3 || settings > 0 {
                 let other = with(join(&ceremony, SECOND), "--threshold", "3");
-                run(&other).refused(3, &["another key or threshold"]);
+                run(&other).refused(3, &["a different key or threshold"]);
             }
             let third = run(&join(&ceremony, "third-1"));
             if lists < 3 {
-                third.refused(3, &["different cluster.toml (editions 2 and 1)"]);
+                third.refused(3, &["different cluster.toml (membership versions 2 and 1)"]);
                 run(&join(&ceremony, SECOND)).done();
             } else {
                 third.done();
@@ -313,7 +322,10 @@ fn a_chain_that_nobody_serves_any_more_comes_back_with_its_watermark() {
         ceremony.state(id, &["raise", "--chain-id", SECOND, "--height", "9000"]).done();
         remove(&ceremony, id, SECOND);
         let summary = ceremony.check(id).done();
-        assert!(summary.contains(&format!("chain {SECOND}: not served by this node")), "{summary}");
+        assert!(
+            summary.contains(&format!("chain {SECOND}: not served by this cosigner")),
+            "{summary}"
+        );
         assert!(summary.contains("NOT handed over yet"), "{summary}");
     }
     fs::write(ceremony.home(1).join("cosigner.toml"), &served[0]).unwrap();
@@ -332,7 +344,10 @@ fn a_chain_that_goes_on_under_another_id_keeps_its_key() {
     run(&join(&ceremony, SECOND)).done();
     let key = ceremony.path(&format!("{SECOND}.json"));
     let next = with(join(&ceremony, "second-2"), "--key-file", &key);
-    run(&next).refused(3, &["is that of chain", SECOND, "If second-1 has ended", "[[chain]]"]);
+    run(&next).refused(
+        3,
+        &["already uses this key for chain", SECOND, "If second-1 has ended", "[[chain]]"],
+    );
     (1..=3).for_each(|id| remove(&ceremony, id, SECOND));
     run(&next).done();
     assert_added(&ceremony, "second-2");
@@ -340,10 +355,10 @@ fn a_chain_that_goes_on_under_another_id_keeps_its_key() {
     let key = ceremony.path("second-2.json");
     fs::rename(ceremony.path(&format!("{SECOND}.json")), &key).unwrap();
     let told = run(&with(members(&ceremony, "second-3"), "--key-file", &key));
-    assert!(told.stderr.contains("this key is that of chain second-2, too"), "{}", told.stderr);
+    assert!(told.stderr.contains("chain second-2 already uses this key"), "{}", told.stderr);
     told.done();
     let file = share_file(&ceremony, "second-3", 1);
-    import(&ceremony, 1, &file, &[]).refused(3, &["is that of chain second-2"]);
+    import(&ceremony, 1, &file, &[]).refused(3, &["already uses this key for chain second-2"]);
     remove(&ceremony, 1, "second-2");
     import(&ceremony, 1, &file, &[]).done();
 }
@@ -357,7 +372,8 @@ fn a_validator_gets_another_key_and_the_shares_of_the_old_one_are_kept() {
     let key = ceremony.path("rotated.json");
     key::write_throwaway(Path::new(&key));
     let rotated = with(join(&ceremony, SECOND), "--key-file", &key);
-    run(&rotated).refused(3, &["serves chain second-1 with another key", "[[validator]]s"]);
+    run(&rotated)
+        .refused(3, &["serves chain second-1 with a different key", "[[validator]] tables"]);
     for id in 1..=3 {
         ceremony.state(id, &["raise", "--chain-id", SECOND, "--height", "9000"]).done();
         remove(&ceremony, id, SECOND);
@@ -393,14 +409,14 @@ fn a_watermark_that_is_gone_is_not_made_again_from_an_old_floor() {
 fn members_elsewhere_import_one_after_the_other() {
     let ceremony = split();
     let report = run(&members(&ceremony, SECOND)).done();
-    for says in [SECOND, "2-of-3", "cosigner-2.share", "share import", "edition 2"] {
+    for says in [SECOND, "2-of-3", "cosigner-2.share", "share import", "membership version 2"] {
         assert!(report.contains(says), "no {says} in {report}");
     }
     for (path, directory, mode) in modes(Path::new(&ceremony.path(SECOND))) {
         let expected = if directory { 0o700 } else { 0o600 };
         assert_eq!(mode, expected, "{}: {mode:o}", path.display());
     }
-    run(&members(&ceremony, SECOND)).refused(3, &["cosigner-1.share", "never overwritten"]);
+    run(&members(&ceremony, SECOND)).refused(3, &["cosigner-1.share", "will not be overwritten"]);
     for id in 1..=3 {
         let report = import(&ceremony, id, &share_file(&ceremony, SECOND, id), &[]).done();
         assert!(report.contains(SECOND) && report.contains(HEIGHT), "{report}");
@@ -445,19 +461,23 @@ fn refuses_files_that_are_not_for_this_home() {
         assert_eq!(texts(&ceremony), before);
         assert_eq!(watermarks(&ceremony, 1).len(), 1);
     };
-    refuse(&share_file(&ceremony, SECOND, 2), 3, &["share of member 2", "home is member 1's"]);
-    refuse(&share_file(&stranger, SECOND, 1), 3, &["another cluster"]);
-    refuse(&ceremony.path("key.json"), 2, &["no share file"]);
+    refuse(
+        &share_file(&ceremony, SECOND, 2),
+        3,
+        &["share belongs to cosigner 2", "this is cosigner 1"],
+    );
+    refuse(&share_file(&stranger, SECOND, 1), 3, &["a different cluster"]);
+    refuse(&ceremony.path("key.json"), 2, &["not a cosigner share file"]);
     refuse(&ceremony.path("absent"), 1, &["absent"]);
     let mut bytes = fs::read(&own).unwrap();
     bytes[200] ^= 1;
     fs::write(ceremony.path("damaged"), &bytes).unwrap();
-    refuse(&ceremony.path("damaged"), 3, &["damaged", "copy it again"]);
+    refuse(&ceremony.path("damaged"), 3, &["damaged", "copy the original again"]);
     ceremony.write("passphrase", "another horse");
-    refuse(&own, 3, &["passphrase is not the one"]);
+    refuse(&own, 3, &["wrong passphrase"]);
     ceremony.write("passphrase", "correct horse");
     let lock = Home::new(&ceremony.home(1)).lock().unwrap();
-    refuse(&own, 3, &["another process uses this home"]);
+    refuse(&own, 3, &["another process is using this home"]);
     drop(lock);
     let home = ceremony.home(1).display().to_string();
     cosigner(&["share", "import", &own, "--home", &home]).refused(2, &["--passphrase-file"]);
@@ -465,7 +485,7 @@ fn refuses_files_that_are_not_for_this_home() {
     run(&members(&ceremony, "third-1")).done();
     import(&ceremony, 1, &own, &[]).done();
     let third = share_file(&ceremony, "third-1", 1);
-    import(&ceremony, 1, &third, &[]).refused(3, &["edition 2", "make it again"]);
+    import(&ceremony, 1, &third, &[]).refused(3, &["membership version 2", "Split the key again"]);
     fs::remove_dir_all(ceremony.path("third-1")).unwrap();
     run(&members(&ceremony, "third-1")).done();
     import(&ceremony, 1, &third, &[]).done();
@@ -493,7 +513,7 @@ fn refuses_a_later_edition_that_lacks_a_chain_of_this_home() {
     run(&with(members(&ceremony, "fourth-1"), "--members", &list)).done();
     let before = texts(&ceremony);
     let refused = import(&ceremony, 1, &share_file(&ceremony, "fourth-1", 1), &[]);
-    refused.refused(3, &["edition 3", SECOND, "older cluster.toml"]);
+    refused.refused(3, &["membership version 3", SECOND, "outdated cluster.toml"]);
     assert_eq!(texts(&ceremony), before);
     import(&ceremony, 2, &share_file(&ceremony, "fourth-1", 2), &[]).done();
     ceremony.check(1).done();
@@ -520,7 +540,7 @@ fn an_exported_share_goes_to_another_machine_of_its_member_without_its_watermark
         let args = ["share", "export", "--home", &home, "--chain-id", chain, "--out", &out];
         cosigner(&[args.as_slice(), &["--passphrase-file", &passphrase]].concat())
     };
-    export("absent-1").refused(2, &["absent-1", "cluster.toml does not have"]);
+    export("absent-1").refused(2, &["absent-1", "cluster.toml does not list"]);
     assert!(export(SECOND).done().contains("--state-height H"));
     export(SECOND).refused(3, &["never overwritten"]);
     import(&ceremony, 1, &out, &[]).refused(3, &["already"]);
@@ -528,7 +548,8 @@ fn an_exported_share_goes_to_another_machine_of_its_member_without_its_watermark
 
     fs::remove_dir_all(&now).unwrap();
     fs::rename(&then, &now).unwrap();
-    import(&ceremony, 2, &out, &[]).refused(3, &["share of member 1", "home is member 2's"]);
+    import(&ceremony, 2, &out, &[])
+        .refused(3, &["share belongs to cosigner 1", "this is cosigner 2"]);
     import(&ceremony, 1, &out, &[]).refused(2, &["no watermark", "--state-height H"]);
     import(&ceremony, 1, &out, &["--state-height", HEIGHT]).done();
     assert_eq!(share(&ceremony, 1, SECOND), dealt);
@@ -549,7 +570,11 @@ fn a_share_that_takes_a_chain_back_from_another_signer_says_so() {
     ceremony.state(1, &["export", "--chain-id", SECOND, "--disk-is-never-restored"]).done();
     fs::write(ceremony.home(1).join("cosigner.toml"), settings).unwrap();
     let imported = import(&ceremony, 1, &out, &["--state-height", "90000000"]);
-    assert!(imported.stderr.contains("is taken back now"), "{}", imported.stderr);
+    assert!(
+        imported.stderr.contains("handed over, staged or suspended, and is now active"),
+        "{}",
+        imported.stderr
+    );
     imported.done();
 }
 
@@ -571,20 +596,20 @@ fn a_cluster_around_one_key_gets_another_whole_key_and_a_split_one() {
             .to_vec();
     let joining: Vec<&str> = homes.iter().map(String::as_str).collect();
     let args = and(and(args, &["--join"]), &joining);
-    run(&args[..args.len() - 1]).refused(2, &["member 3 is missing"]);
+    run(&args[..args.len() - 1]).refused(2, &["cosigner 3 is missing"]);
     run(&args).done();
     run(&args).refused(3, &["already"]);
     run(&join(&ceremony, SECOND)).done();
     for id in 1..=3 {
         let summary = ceremony.check(id).done();
-        assert!(summary.contains("chain whole-2: whole key (file) can be used, 2 of 3 must agree"));
+        assert!(summary.contains("chain whole-2: whole key (file) is usable, 2 of 3 must agree"));
         assert!(summary.contains(&format!("chain {SECOND}: 2-of-3")), "{summary}");
         assert!(summary.contains(&format!("chain {CHAIN}: whole key")), "{summary}");
     }
     let alone = Ceremony::new();
     run(&alone.init_args(0)).done();
     let home = alone.path("home");
-    run(&and(second(&alone, SECOND), &["--join", &home])).refused(2, &["signs alone"]);
+    run(&and(second(&alone, SECOND), &["--join", &home])).refused(2, &["standalone signer"]);
 }
 
 #[test]
@@ -598,16 +623,16 @@ fn enough_members_put_the_key_together_and_it_signs_from_a_file() {
     };
     let (first, second, third) = (keys(1), keys(2), keys(3));
     let both = [first.as_str(), third.as_str()];
-    combine("", CHAIN, &[&first]).refused(2, &["2-of-3", "2 members are needed, and 1 given"]);
-    combine("", CHAIN, &[&first, &first]).refused(2, &["member 1 is there twice"]);
-    combine("", "other-1", &both).refused(2, &[&first, "no share of the key of chain other-1"]);
+    combine("", CHAIN, &[&first]).refused(2, &["2-of-3", "of 2 cosigners, but got 1"]);
+    combine("", CHAIN, &[&first, &first]).refused(2, &["duplicate of cosigner 1"]);
+    combine("", "other-1", &both).refused(2, &[&first, "no share for chain other-1"]);
     let stranger = split().home(2).join("keys").display().to_string();
     combine("", CHAIN, &[&first, &stranger]).refused(3, &["keys"]);
-    combine("yes\n", CHAIN, &both).refused(3, &["without a network", "nothing was changed"]);
+    combine("yes\n", CHAIN, &both).refused(3, &["on an offline machine", "Nothing was changed"]);
     assert!(!Path::new(&ceremony.path("whole.key")).exists());
 
     let report = combine(&format!("{CHAIN}\n"), CHAIN, &both).done();
-    for says in ["whole.key", "--backend file", "--state-height", "tmkms reads it"] {
+    for says in ["whole.key", "--backend file", "--state-height", "tmkms can read it"] {
         assert!(report.contains(says), "no {says} in {report}");
     }
     combine("", CHAIN, &[&first, &second]).refused(3, &["whole.key", "never overwritten"]);

@@ -96,7 +96,7 @@ fn a_state_whose_command_has_ended_is_not_approved_afterwards() {
     drop(queued(&it.cluster, 1, approval()));
     it.cluster.cont(1);
     let log = || it.cluster.log(1);
-    wait::until(TIMEOUT, log, || log().contains(" approved"));
+    wait::until(TIMEOUT, log, || log().contains("approved"));
     it.assert_waits();
 }
 
@@ -109,7 +109,10 @@ fn a_begin_without_an_answer_does_not_let_the_old_signer_go_on() {
     let node = UnixListener::bind(socket).unwrap();
     let dies = std::thread::spawn(move || drop(node.accept()));
     let (code, said) = run(it.cluster.home(1), &["begin", "--state-height", "7"], "");
-    assert!(code == 1 && said.contains("only when `cosigner approve --withdraw`"), "{said}");
+    assert!(
+        code == 1 && said.contains("old signer unless `cosigner approve --withdraw`"),
+        "{said}"
+    );
     dies.join().unwrap();
 }
 
@@ -145,11 +148,11 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     let mut it = Move::prepared(Shape::new(2, 3));
     let finding = found(&it.cluster, 3, "ceiling_reached");
     assert!(
-        finding.contains("holds the key") && finding.contains("run `cosigner begin`"),
+        finding.contains("the key is staged") && finding.contains("run `cosigner begin`"),
         "{finding}"
     );
     let (_, said) = run(it.cluster.home(1), &["doctor"], "");
-    assert!(said.contains("its key waits for `cosigner begin`"), "{said}");
+    assert!(said.contains("key is staged until `cosigner begin`"), "{said}");
     let never = it.cluster.directory().join("never.json");
     fs::write(&never, r#"{"height":"0","round":0,"step":0}"#).unwrap();
     let (code, said) =
@@ -160,17 +163,21 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     assert!(it.begin(1).contains("`cosigner approve` on one more cosigner"));
     let (code, said) = run(it.cluster.home(2), &["approve"], "n\n");
     assert!(
-        code == 3 && said.contains("member 1 has approved") && said.contains("after 21000000/0/3"),
+        code == 3
+            && said.contains("cosigner 1 has approved")
+            && said.contains("after 21000000/0/3"),
         "{said}"
     );
     let (code, said) = run(it.cluster.home(3), &["begin", "--state-height", "7"], "");
-    assert!(code == 2 && said.contains("member 1 has approved a later state"), "{said}");
+    assert!(code == 2 && said.contains("cosigner 1 has approved a later state"), "{said}");
     told(it.cluster.home(3), &["begin", "--state-height", &LAST.to_string()], "");
     it.assert_waits();
     let withdraw = |cluster: &Cluster, id| run(cluster.home(id), &["approve", "--withdraw"], "");
     let (code, said) = withdraw(&it.cluster, 1);
     assert!(
-        code == 3 && said.contains("DO NOT START") && said.contains("member 3 has an approval"),
+        code == 3
+            && said.contains("DO NOT START")
+            && said.contains("cosigner 3 has a pending approval"),
         "{said}"
     );
     let (code, said) = withdraw(&it.cluster, 3);
@@ -182,11 +189,12 @@ fn a_key_waits_until_as_many_operators_as_sign_have_approved_one_state() {
     let [first, second] = [leader % 3 + 1, (leader + 1) % 3 + 1];
     it.begin(first);
     assert!(
-        told(it.cluster.home(second), &["approve"], "y").contains("begins. Start the validator")
+        told(it.cluster.home(second), &["approve"], "y")
+            .contains("is being activated. Start the node")
     );
     it.assert_begun();
     it.cluster.wait_all_ready();
-    assert!(it.begin(leader).contains("has begun here already"));
+    assert!(it.begin(leader).contains("is already active on this cosigner"));
     let (code, said) = withdraw(&it.cluster, first);
     assert!(code == 3 && said.contains("too late"), "{said}");
     assert!(withdraw(&it.cluster, leader).1.contains("no other signer"), "it has only followed");
@@ -202,9 +210,9 @@ fn an_approval_ends_with_its_process_and_a_member_that_was_down_follows() {
     it.assert_waits();
     it.cluster.kill(3);
     let (code, said) = run(it.cluster.home(1), &["approve", "--withdraw"], "");
-    assert!(code == 3 && said.contains("member 3 does not answer"), "{said}");
+    assert!(code == 3 && said.contains("cosigner 3 is not responding"), "{said}");
     let (code, said) = run(it.cluster.home(1), &["begin", "--state-file", "-"], &it.state);
-    assert!(code == 0 && said.contains("WARNING: member 3 does not answer"), "{said}");
+    assert!(code == 0 && said.contains("WARNING: cosigner 3 is not responding"), "{said}");
     it.assert_begun();
     // However far the chain is from the height at which it has waited.
     it.cluster.start(3);
@@ -244,9 +252,9 @@ fn a_key_that_waits_is_not_begun_by_the_repair_of_an_older_disk() {
     cluster.start(1);
     assert_eq!(cluster.wait_ended(1).code(), Some(3));
     let (_, said) = run(cluster.home(1), &["state", "show"], "");
-    assert!(said.contains("WARNING: this disk has gone back"), "{said}");
+    assert!(said.contains("WARNING: this disk was rolled back"), "{said}");
     let said = told(cluster.home(1), &["state", "raise", "--height", "20"], "");
-    assert!(said.contains("and stays so"), "{said}");
+    assert!(said.contains("is still not active"), "{said}");
     cluster.start(1);
     wait_proven(cluster, 1);
     told(cluster.home(1), &["begin", "--state-height", &LAST.to_string()], "");
@@ -277,7 +285,7 @@ fn a_machine_that_joins_while_the_key_waits_waits_too() {
     let mut it = Move::prepared(Shape::new(2, 3));
     let line = format!("127.0.0.1:9 sha256:{}", "ab".repeat(32));
     let (code, said) = run(it.cluster.home(1), &["propose", "--add", &line], "");
-    assert!(code == 2 && said.contains("waits for `cosigner begin`"), "{said}");
+    assert!(code == 2 && said.contains("is waiting for `cosigner begin`"), "{said}");
     // The commands of the release before do not refuse.
     let (new, _) = admit(&mut it.cluster);
     all_reshare(&it.cluster, &[1, 2, 3, new], &["--add", &new.to_string()]);
@@ -305,16 +313,16 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
         chain.lock().unwrap().letters = letters;
         let (code, said) = begin("3", &url);
         assert!(
-            code == 3 && said.contains(&format!("block {vote} has a vote of this validator")),
+            code == 3 && said.contains(&format!("block {vote} has a vote from this validator")),
             "{said}"
         );
     }
     chain.lock().unwrap().letters = absent.repeat(11);
     let (code, said) = begin("3", &url);
-    assert!(code == 3 && said.contains("to 99 are too old to be searched"), "{said}");
+    assert!(code == 3 && said.contains("to height 99 are too old to search"), "{said}");
     chain.lock().unwrap().letters = format!("cccc{absent}");
     let (code, said) = begin("106", &url);
-    assert!(code == 1 && said.contains("its node is at height 104"), "{said}");
+    assert!(code == 1 && said.contains("the node is at height 104"), "{said}");
     // The old signer has voted above the newest block.
     let (code, said) = run(cluster.home(1), &["begin", "--state-height", "104", "--rpc", &url], "");
     assert!(code == 3 && said.contains("the chain has reached height 105"), "{said}");
@@ -325,7 +333,7 @@ fn a_key_does_not_begin_with_a_state_that_is_older_than_a_vote_in_the_blocks() {
     chain.lock().unwrap().is_catching_up = false;
     assert!(waits(cluster.home(1)));
     let (code, said) = begin("4", &url);
-    assert!(code == 0 && said.contains("have no later vote"), "{said}");
+    assert!(code == 0 && said.contains("found no later vote"), "{said}");
 }
 
 /// Names a node with these blocks in the settings of a member.
@@ -353,7 +361,7 @@ fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
     chain.lock().unwrap().letters = "c".to_owned();
     let unchecked = ["begin", "--state-file", "-", "--skip-chain-check"];
     let (code, said) = run(cluster.home(1), &unchecked, &state_at(4));
-    assert!(code == 2 && said.contains("a vote of this validator in block 5"), "{said}");
+    assert!(code == 2 && said.contains("a vote from this validator in block 5"), "{said}");
     let (home, prevote) = (cluster.home(1).to_owned(), r#"{"height":"5","round":0,"step":2}"#);
     assert_eq!(run(&home, &unchecked, prevote).0, 2);
 
@@ -362,7 +370,7 @@ fn votes_that_were_seen_in_the_blocks_count_after_their_node_has_stopped() {
         [&["state", "import", "--from", "cometbft", "-"][..], &["state", "raise", "--height", "4"]]
     {
         let (code, said) = run(&home, args, prevote);
-        assert!(code == 3 && said.contains("block 5 has a vote of this validator"), "{said}");
+        assert!(code == 3 && said.contains("block 5 has a vote from this validator"), "{said}");
     }
     cluster.start(1);
     wait_proven(&cluster, 1);
@@ -381,10 +389,10 @@ fn a_ceiling_is_not_lifted_below_votes_that_were_seen_in_the_blocks() {
     wait_compared(&cluster, 5);
     cluster.terminate(1);
     let (code, said) = run(&home, &["state", "ceiling", "--clear"], "");
-    assert!(code == 3 && said.contains("block 5 has a vote of this validator"), "{said}");
+    assert!(code == 3 && said.contains("block 5 has a vote from this validator"), "{said}");
     told(&home, &["state", "raise", "--height", "8"], "");
     let said = told(&home, &["state", "ceiling", "--clear"], "");
-    assert!(said.contains("also if it has not signed yet"), "{said}");
+    assert!(said.contains("even if it has not signed yet"), "{said}");
 }
 
 /// A 2-of-3 cluster that has signed height 5, is stopped, and has exported its state.
@@ -409,7 +417,7 @@ fn a_later_state_on_a_member_that_still_waits_names_those_that_have_begun_below_
     [1, 2].into_iter().for_each(|id| assert_eq!(begin(id, 10).0, 0));
     [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
     let (code, said) = begin(3, 13);
-    assert!(code == 3 && said.contains("members 1 and 2 can still sign again"), "{said}");
+    assert!(code == 3 && said.contains("cosigners 1 and 2 can still double-sign"), "{said}");
     assert_eq!([1, 2].map(|id| begin(id, 13).0).last(), Some(&0));
     let ending = asker.ask(&Ask::new(Kind::Precommit, 13, [2; 32]), TIMEOUT);
     assert!(matches!(ending, Ending::Refused(_)), "{ending:?}");
@@ -429,9 +437,11 @@ fn a_chain_that_was_handed_over_comes_back_on_each_member_by_its_own_operator() 
     [1, 2].into_iter().for_each(|id| cluster.wait_ready(id));
     assert!(told(cluster.home(3), &["state", "show"], "").contains("handed over"));
     // It neither counts among those that can sign, nor denies what the others sign.
-    assert!(found(&cluster, 1, "member_unable").contains("counts the chain as another signer's"));
+    assert!(
+        found(&cluster, 1, "member_unable").contains("has the chain marked as another signer's")
+    );
     let (code, said) = run(cluster.home(1), &["drain"], "");
-    assert!(code != 0 && said.contains("Member 3 cannot sign"), "{said}");
+    assert!(code != 0 && said.contains("Cosigner 3 cannot sign"), "{said}");
     let third_leads = || {
         let leader = cluster.wait_leader();
         run(cluster.home(leader), &["leader", "transfer", "--to", "3"], "");
@@ -501,11 +511,15 @@ fn a_later_state_raises_a_chain_that_has_begun_and_names_who_is_still_below() {
         it.cluster.ids().into_iter().for_each(|id| wait_begun(&it.cluster, id));
         // It may be that of another chain.
         let (code, said) = begin(1, &state_at(LAST + 1000));
-        assert!(code == 2 && said.contains("has begun here already"), "{said}");
+        assert!(code == 2 && said.contains("is already active on this cosigner"), "{said}");
         for id in it.cluster.ids() {
             let (code, said) = begin(id, &state_at(LAST));
-            assert!(said.contains("had begun below this state"), "{said}");
-            assert_eq!(code == 3 && said.contains("3 can still sign"), id < members, "{said}");
+            assert!(said.contains("was already activated from an earlier state"), "{said}");
+            assert_eq!(
+                code == 3 && said.contains("3 can still double-sign"),
+                id < members,
+                "{said}"
+            );
             assert_eq!(begin(id, &state_at(LAST)).0, code, "the same once more");
         }
         it.assert_begun();
@@ -539,7 +553,7 @@ fn a_late_state_is_not_confirmed_before_the_file_has_it() {
     fs::copy(&file, &copy).and_then(|_| fs::rename(&copy, &file)).unwrap();
     for _ in 0..2 {
         let (code, said) = begin(LAST);
-        assert!(code != 0 && said.contains("is NOT on the disk"), "{said}");
+        assert!(code != 0 && said.contains("was NOT written to disk"), "{said}");
     }
 }
 
@@ -565,7 +579,7 @@ fn a_chain_does_not_come_back_with_its_own_export_of_a_raised_watermark() {
     cluster.start(1);
     wait_proven(&cluster, 1);
     let (code, said) = run(cluster.home(1), &["begin", "--state-file", &file], "");
-    assert!(code == 2 && said.contains("may be the export of these cosigners"), "{said}");
+    assert!(code == 2 && said.contains("may be the cosigners' own export"), "{said}");
     told(cluster.home(1), &["begin", "--state-height", "20"], "");
 }
 
@@ -579,7 +593,7 @@ fn a_chain_does_not_come_back_with_its_own_export() {
     cluster.start(1);
     wait_proven(&cluster, 1);
     let (code, said) = run(cluster.home(1), &["begin", "--state-file", &out], "");
-    assert!(code == 2 && said.contains("it may be the export of these cosigners"), "{said}");
+    assert!(code == 2 && said.contains("it may be the cosigners' own export"), "{said}");
 }
 
 #[test]
@@ -591,7 +605,7 @@ fn a_key_that_waits_has_no_state_to_export_or_to_reset() {
         let flags =
             ["--chain-id", CHAIN, "--disk-is-never-restored", "--out", out.to_str().unwrap()];
         let (code, said) = run(it.cluster.home(1), &[export, &flags].concat(), "");
-        assert!(code == 3 && said.contains("waits for `cosigner begin`"), "{said}");
+        assert!(code == 3 && said.contains("the key is still staged"), "{said}");
         assert!(!out.exists());
     }
     let (code, said) = run(it.cluster.home(1), &["state", "reset", "--chain-id", CHAIN], CHAIN);

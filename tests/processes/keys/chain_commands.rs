@@ -129,17 +129,23 @@ fn nothing_is_exported_while_a_cosigner_is_offline_or_after_a_withdrawal() {
         let exporting = scope.spawn(|| run(&home, &["chain", "export"], ""));
         found(&cluster, 2, "action_pending");
         // A script that approves changes of members does not approve this.
-        fails(&cluster, 2, &["approve", "--yes"], 2, "has proposed a change");
+        fails(
+            &cluster,
+            2,
+            &["approve", "--yes"],
+            2,
+            "no reachable cosigner has a pending proposal",
+        );
         assert!(told(&home, &["approve", "--withdraw"], "").contains("withdrawn: stop signing"));
 
         let (code, said) = exporting.join().unwrap();
         assert!(code == 1 && said.contains("DO NOT START") && !said.contains("height"), "{said}");
     });
-    fails(&cluster, 2, &["approve"], 2, "has proposed a change");
+    fails(&cluster, 2, &["approve"], 2, "no reachable cosigner has a pending proposal");
 
     cluster.kill(3);
-    fails(&cluster, 1, &["chain", "export"], 1, "no answer from member 3");
-    fails(&cluster, 1, &["chain", "remove"], 1, "member 3 does not answer");
+    fails(&cluster, 1, &["chain", "export"], 1, "no answer from cosigner 3");
+    fails(&cluster, 1, &["chain", "remove"], 1, "cosigner 3 is not responding");
     signs(&mut node, 2);
 }
 
@@ -154,7 +160,7 @@ fn nothing_is_exported_if_a_cosigner_cannot_write_its_handover() {
         let watermarks = cluster.home(3).join("state/watermarks");
         fs::rename(&watermarks, watermarks.with_extension("moved")).unwrap();
 
-        fails(&cluster, 2, &["approve"], 1, "no answer from member 3");
+        fails(&cluster, 2, &["approve"], 1, "no answer from cosigner 3");
         let (code, said) = exporting.join().unwrap();
         assert!(
             code == 1 && said.contains("DO NOT START") && !said.contains("\"height\""),
@@ -184,7 +190,7 @@ fn a_pause_needs_a_threshold_holds_on_all_and_ends_with_resume() {
     fails(&cluster, 2, &resume, 2, "another signer may have signed above it");
     told(cluster.home(2), &[&resume[..], &["--height", "8"]].concat(), "");
     refuses(&mut second, 9);
-    assert!(told(cluster.home(1), &["approve"], "y").contains("heights above 8 are signed"));
+    assert!(told(cluster.home(1), &["approve"], "y").contains("is resumed above height 8"));
     refuses(&mut second, 8);
     signs(&mut second, 9);
 
@@ -204,7 +210,13 @@ fn a_pause_that_is_approved_too_late_or_misses_a_cosigner_says_so() {
 
     cluster.kill(3);
     told(cluster.home(1), &["chain", "pause"], "");
-    fails(&cluster, 2, &["approve"], 1, "has a ceiling of 6, but not on member 3");
+    fails(
+        &cluster,
+        2,
+        &["approve"],
+        1,
+        &format!("ceiling of 6 for chain {CHAIN} is not confirmed on cosigner 3"),
+    );
     refuses(&mut node, 7);
 }
 
@@ -219,9 +231,9 @@ fn with_an_rpc_resume_waits_until_the_other_signer_is_quiet() {
     // Another signer takes over above the ceiling, which is no foreign vote.
     told(rig.cluster.home(1), &["chain", "pause", "--at-height", "3"], "");
     rig.commit(rig.foreign(4, 9));
-    fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "from another signer");
+    fails(&rig.cluster, 1, &["resume", "--no-other-signer"], 3, "another signer has voted");
     let (code, said) = rig.run_with_blocks(1, &["resume"]);
-    assert!(code == 0 && said.contains("is resumed: heights above"), "{said}");
+    assert!(code == 0 && said.contains("is resumed above height"), "{said}");
 
     let above = rig.watermark();
     assert!(above > 9, "{above}");
@@ -238,8 +250,10 @@ fn a_resume_is_not_approved_if_another_signer_has_voted_since_it_was_proposed() 
     told(rig.cluster.home(1), &["resume", "--height", "4"], "");
 
     rig.commit(rig.foreign(6, 9));
-    fails(&rig.cluster, 2, &["approve"], 3, "at 6/0/3, from another signer");
-    fails(&rig.cluster, 3, &["resume"], 3, "at 6/0/3, from another signer");
+    let foreign_vote =
+        format!("another signer has voted for this validator on chain {CHAIN} at 6/0/3");
+    fails(&rig.cluster, 2, &["approve"], 3, &foreign_vote);
+    fails(&rig.cluster, 3, &["resume"], 3, &foreign_vote);
     rig.refuses(5);
 }
 
@@ -248,7 +262,7 @@ fn an_export_is_not_repeated_after_the_next_signer_has_voted() {
     let rig = Rig::new(Shape::file(1)).started();
     told(rig.cluster.home(1), &["chain", "export"], "");
     rig.commit(rig.foreign(4, 9));
-    fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has voted since");
+    fails(&rig.cluster, 1, &["chain", "export"], 3, "another signer has since voted");
 }
 
 #[test]
@@ -256,7 +270,7 @@ fn nothing_is_exported_while_an_approved_begin_could_activate_the_key() {
     let (cluster, _node) = started(Shape::new(2, 3));
     export(&cluster, CHAIN, || ());
     told(cluster.home(2), &["begin", "--state-height", "9"], "");
-    fails(&cluster, 1, &["chain", "export"], 3, "`cosigner begin` is approved on member 2");
+    fails(&cluster, 1, &["chain", "export"], 3, "`cosigner begin` is approved on cosigner 2");
 
     run(cluster.home(2), &["approve", "--withdraw"], "");
     told(cluster.home(1), &["chain", "export"], "");
@@ -269,7 +283,13 @@ fn a_removal_does_not_reload_what_another_operator_is_still_editing() {
     edit(&cluster, 2, |text| text.replace("[ops]\n", "[ops]\nhosts = [\"draft.example\"]\n"));
 
     let remove = ["chain", "remove", "--chain-id", SECOND];
-    fails(&cluster, 1, &remove, 1, "member 2: its cosigner.toml has changes that are not reloaded");
+    fails(
+        &cluster,
+        1,
+        &remove,
+        1,
+        "cosigner 2: its cosigner.toml has changes that are not reloaded",
+    );
     assert_eq!(listed_chains(&cluster, 2).unwrap().len(), 2);
 }
 

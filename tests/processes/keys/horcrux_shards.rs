@@ -113,18 +113,23 @@ fn shards_become_shares_that_go_on_above_the_old_state_and_shards_again() {
     };
 
     let refused = self::import(&cluster, 1, &shards[1], &["--state-height", "5001"]).unwrap_err();
-    assert!(refused.contains("shard of member 2, and this node is member 1"), "{refused}");
+    assert!(refused.contains("shard belongs to cosigner 2, but this is cosigner 1"), "{refused}");
     let refused = self::import(&cluster, 1, &shards[0], &[]).unwrap_err();
     assert!(refused.contains("--state-height"), "{refused}");
     let said = import(&cluster, 1).unwrap();
-    assert!(said.contains("member 2 has no shard yet\nmember 3 has no shard yet\n"), "{said}");
+    assert!(
+        said.contains(
+            "cosigner 2 has not imported the key yet\ncosigner 3 has not imported the key yet\n"
+        ),
+        "{said}"
+    );
     import(&cluster, 2).unwrap();
     // A shard waits in memory.
     cluster.restart(1);
     cluster.wait_ready(1);
     cluster.wait_all_linked();
     let said = import(&cluster, 3).unwrap();
-    assert!(said.contains("member 1 has no shard yet"), "{said}");
+    assert!(said.contains("cosigner 1 has not imported the key yet"), "{said}");
     let said = import(&cluster, 1).unwrap();
     assert!(said.contains("shares      2-of-3, generation 1\n"), "{said}");
     assert!(said.contains(&dealt.public_key.base64()), "{said}");

@@ -30,7 +30,8 @@ fn a_dealt_key_enters_by_one_command_on_each_member() {
     while_voting(&mut asker, || {
         let said = second.import_all(&cluster);
         assert!(
-            said.contains("member 3 has no shard yet") && said.contains("2-of-3, generation 1"),
+            said.contains("cosigner 3 has not imported the key yet")
+                && said.contains("2-of-3, generation 1"),
             "{said}"
         );
         second.refuses(500);
@@ -82,13 +83,13 @@ fn files_do_not_bring_a_chain_back_that_has_left() {
         reload(&cluster, id);
     }
     let (code, said) = second.import(&cluster, 1);
-    assert!(code == 3 && said.contains("another signer may have signed"), "{said}");
+    assert!(code == 3 && said.contains("another signer may have used it"), "{said}");
     cluster.terminate(1);
     told(cluster.home(1), &["member", "drop-key", SECOND], SECOND);
     cluster.start(1);
     cluster.wait_ready(1);
     let (code, said) = second.import(&cluster, 1);
-    assert!(code == 3 && said.contains("make it again"), "{said}");
+    assert!(code == 3 && said.contains("Create the file again"), "{said}");
 }
 
 #[test]
@@ -97,11 +98,11 @@ fn who_has_imported_while_stopped_is_followed_that_way() {
     let second = Second::new(&cluster);
     second.split(&cluster, &["--never-signed"]);
     cluster.terminate(1);
-    assert!(second.import(&cluster, 1).1.contains("have to be stopped for their import, too"));
+    assert!(second.import(&cluster, 1).1.contains("stop each in turn and import its share"));
     cluster.start(1);
     cluster.wait_all_linked();
     let (code, said) = second.import(&cluster, 2);
-    assert!(code == 1 && said.contains("while it was stopped, do the same"), "{said}");
+    assert!(code == 1 && said.contains("while stopped, do the same"), "{said}");
 }
 
 #[test]
@@ -114,11 +115,11 @@ fn a_whole_key_enters_when_all_members_name_the_same() {
             second
                 .name_whole(&cluster, 1, "second.json", "70")
                 .1
-                .contains("run the same command on the others")
+                .contains("Run the same command on the other cosigners")
         );
         second.name_whole(&cluster, 2, "second.json", "90");
         let (code, said) = second.name_whole(&cluster, 3, "other.json", "70");
-        assert!(code == 1 && said.contains("not of one key"), "{said}");
+        assert!(code == 1 && said.contains("belong to different keys"), "{said}");
         assert!(
             !fs::read_to_string(cluster.home(1).join("cluster.toml")).unwrap().contains(SECOND)
         );
@@ -143,7 +144,7 @@ fn a_key_that_a_member_offers_over_grpc_does_not_enter() {
     cluster.wait_all_linked();
     second.split(&cluster, &["--never-signed"]);
     let (code, said) = second.import(&cluster, 3);
-    assert!(code == 2 && said.contains("this is service key \"oracle\""), "{said}");
+    assert!(code == 2 && said.contains("this key is service key \"oracle\""), "{said}");
 }
 
 #[test]
@@ -157,7 +158,7 @@ fn no_height_begins_a_key_that_waits_on_one_member() {
         &["share", "import", &file, "--passphrase-file", &passphrase, "--state-height", "15"],
         "",
     );
-    assert!(code == 2 && said.contains("leave --state-height out"), "{said}");
+    assert!(code == 2 && said.contains("leave out --state-height"), "{said}");
 }
 
 #[test]
@@ -214,7 +215,7 @@ fn after_a_whole_key(state: &[&str]) -> (Cluster, Asker, Second) {
     let again: &[&str] = if state == ["--state-later"] { state } else { &["--state-height", "50"] };
     second.name_whole_with(&cluster, 1, "second.json", again);
     let (code, said) = second.name_whole_with(&cluster, 2, "second.json", again);
-    assert!(code == 1 && said.contains("has left its member list"), "{said}");
+    assert!(code == 1 && said.contains("was dropped from the member list"), "{said}");
     (cluster, asker, second)
 }
 
@@ -232,7 +233,10 @@ fn comes_back_split(is_stopped: bool) {
         }
         let (code, said) = second.import(&cluster, id);
         // Until its own import, member 2 remembers the whole key that it was given.
-        assert!(code == 0 || (id == 1 && said.contains("Import the right one there")), "{said}");
+        assert!(
+            code == 0 || (id == 1 && said.contains("Import the correct shard on that cosigner")),
+            "{said}"
+        );
     }
     assert_eq!([1, 2].map(|id| lowest(cluster.home(id))), [1, 1]);
 }

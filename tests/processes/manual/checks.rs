@@ -6,7 +6,7 @@ use super::page::{self, Block};
 use crate::support::code::{root, rust_code};
 
 /// Made from the definitions of the commands: usages and examples, none in a language.
-const COMMANDS: &str = "docs/commands.md";
+const COMMANDS: &str = "docs/reference/commands.md";
 
 /// The `cosigner` commands among those of a block, each without its first word.
 fn commands(text: &str) -> Vec<Vec<String>> {

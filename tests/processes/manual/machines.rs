@@ -25,10 +25,11 @@ const MACHINES: [&str; 6] =
     ["desk", "10.0.0.1", "10.0.0.11", "10.0.0.12", "10.0.0.13", "10.0.0.14"];
 
 /// Run before each block. A file on another host is one below that host's directory, where `*` is expanded, too.
-/// Variables that a block exports are there in the next one.
+/// Variables that a block exports are there in the next one. For the service's user, a variable stands in for the
+/// default home, which is outside the machine's directory. `scripts/day --changes` uses the real default.
 const PRELUDE: &str = r#"
 set -euo pipefail
-sudo() { shift 2; "$@"; }
+sudo() { shift 2; COSIGNER_HOME=$PWD/../var/lib/cosigner "$@"; }
 chown() { :; }
 ssh() { ( cd "$MACHINES/${1#*@}/root"; shift; "$@" ) }
 scp() {

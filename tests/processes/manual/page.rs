@@ -26,7 +26,7 @@ impl Block {
 /// Everything that a user reads, by its path.
 pub fn paths() -> Vec<String> {
     let mut paths = ["README.md", "SECURITY.md", "CHANGELOG.md"].map(str::to_owned).to_vec();
-    for directory in ["docs", "docs/migrate"] {
+    for directory in ["docs", "docs/migrate", "docs/reference", "docs/internals"] {
         for entry in fs::read_dir(root().join(directory)).unwrap() {
             let name = entry.unwrap().file_name().into_string().unwrap();
             if name.ends_with(".md") {

@@ -60,7 +60,7 @@ impl Drop for Joining {
 
 fn wait_done(cluster: &Cluster, ids: &[usize]) {
     for id in ids {
-        let is_done = || cluster.log(*id).contains("the approved change is done");
+        let is_done = || cluster.log(*id).contains("the approved change is complete");
         wait::until(PATIENCE, || cluster.log(*id), is_done);
     }
 }
@@ -91,13 +91,14 @@ fn two_of_three_become_three_of_five_in_eight_commands() {
         let [four, five] = machines.each_ref().map(|(it, _)| it.line.as_str());
         let said = told(cluster.home(1), &["propose", "--add", five, "--add", four], &numbers);
         assert!(
-            said.contains("joins as member 5") && said.contains("3 of 5 sign then, now 2 of 3"),
+            said.contains("as cosigner 5, with a share")
+                && said.contains("threshold 2-of-3 → 3-of-5"),
             "{said}"
         );
         let before = list(&cluster, 1);
         told(cluster.home(2), &["approve"], &numbers);
         let waits = || found(&cluster, 3, "change_waits");
-        wait::until(PATIENCE, waits, || waits().contains("member 3 has not approved it"));
+        wait::until(PATIENCE, waits, || waits().contains("cosigner 3 has not approved it"));
         assert_eq!(list(&cluster, 1), before, "nothing changes before all have approved");
         told(cluster.home(3), &["approve"], &numbers);
         machines.into_iter().for_each(|(joining, id)| joining.start(&mut cluster, id));
@@ -128,7 +129,7 @@ fn three_of_five_become_two_of_three_without_the_approval_of_who_leaves_first() 
         told(cluster.home(2), &["propose", "--remove", "4", "--remove", "5"], "y");
         for id in [1, 3, 5] {
             let said = told(cluster.home(id), &["approve"], "y");
-            assert!(said.contains("2 of 3 sign then, now 3 of 5"), "{said}");
+            assert!(said.contains("threshold 3-of-5 → 2-of-3"), "{said}");
         }
         wait_done(&cluster, &[1, 2, 3, 5]);
     });
@@ -150,7 +151,7 @@ fn a_member_without_a_share_leaves_no_list_before_all_have_approved() {
         told(cluster.home(id), &["propose", "--remove", "4"], "y");
     }
     let waits = || found(&cluster, 1, "change_waits");
-    wait::until(PATIENCE, waits, || waits().contains("member 3 has not approved it"));
+    wait::until(PATIENCE, waits, || waits().contains("cosigner 3 has not approved it"));
     assert!(list(&cluster, 1).contains("member 4"));
     told(cluster.home(3), &["approve"], "y");
     wait_done(&cluster, &[1, 2, 3]);
@@ -168,7 +169,7 @@ fn a_machine_takes_the_place_of_a_lost_one_in_five_commands() {
         let replace = format!("3={}", new.line);
         told(cluster.home(1), &["propose", "--replace", &replace, "--number", &new.number], "");
         let said = told(cluster.home(2), &["approve"], &new.number);
-        assert!(said.contains("takes the place of member 3"), "{said}");
+        assert!(said.contains("replace cosigner 3 ("), "{said}");
         new.start(&mut cluster, 3);
         wait_done(&cluster, &[1, 2, 3]);
     });
@@ -186,7 +187,10 @@ fn a_running_member_is_not_replaced_while_another_one_is_down() {
     let replace = format!("3={}", new.line);
     let (code, said) =
         run(cluster.home(2), &["propose", "--replace", &replace, "--number", &new.number], "");
-    assert!(code == 2 && said.contains("member 3 is running, and member 1 is down"), "{said}");
+    assert!(
+        code == 2 && said.contains("cosigner 3 is running, but cosigner 1 is offline"),
+        "{said}"
+    );
     assert!(cluster.status(2)["change"].is_null());
 }
 
@@ -200,7 +204,7 @@ fn propose_takes_the_output_of_join_as_it_is_pasted() {
     let unquoted: Vec<&str> = new.line.split(' ').collect();
     for pasted in [vec![row.as_str()], vec![file.to_str().unwrap()], unquoted] {
         let args = [&["propose", "--number", &new.number, "--add"], &pasted[..]].concat();
-        assert!(told(cluster.home(1), &args, "").contains("joins as member 4"));
+        assert!(told(cluster.home(1), &args, "").contains("as cosigner 4, with a share"));
         told(cluster.home(1), &["approve", "--withdraw"], "");
     }
 }
@@ -210,7 +214,7 @@ fn no_machine_is_replaced_without_which_too_few_have_a_share() {
     let (cluster, _asker) = started(Shape::new(3, 3));
     let line = format!("3=127.0.0.1:9 sha256:{}", "ab".repeat(32));
     let (code, said) = run(cluster.home(1), &["propose", "--replace", &line], "");
-    assert!(code == 2 && said.contains("too few with a share"), "{said}");
+    assert!(code == 2 && said.contains("too few cosigners with a share"), "{said}");
 }
 
 #[test]
@@ -228,7 +232,7 @@ fn a_machine_joins_members_of_which_one_was_replaced_twice() {
         );
         told(cluster.home(second), &["approve"], &new.number);
         let done = |cluster: &Cluster| {
-            [1, 2, 3].map(|id| cluster.log(id).matches("the approved change is done").count())
+            [1, 2, 3].map(|id| cluster.log(id).matches("the approved change is complete").count())
         };
         let before = done(&cluster);
         new.start(&mut cluster, lost);
@@ -302,7 +306,7 @@ fn a_member_tells_its_new_address_in_one_command_also_after_a_reboot() {
     cluster.kill(3);
     signs(&mut asker, 2);
     let (code, said) = run(cluster.home(2), &["member", "address", &address], "");
-    assert!(code == 1 && said.contains("member 3 "), "{said}");
+    assert!(code == 1 && said.contains("cosigner 3 "), "{said}");
 }
 
 /// Whoever has broken into member 1 proposes a machine of his own, at the address of the true one.
@@ -316,9 +320,12 @@ fn a_false_machine_fails_at_the_number_of_the_true_one() {
         [(&["approve"][..], true_one.number.as_str()), (&["approve", "--yes"], "y\n")]
     {
         let (code, said) = run(cluster.home(2), args, typed);
-        assert!(code == 3 && said.contains("that is not the number"), "{said}");
+        assert!(code == 3 && said.contains("the verification code does not match"), "{said}");
     }
-    assert!(told(cluster.home(2), &["approve", "--withdraw"], "").starts_with("no approval waits"));
+    assert!(
+        told(cluster.home(2), &["approve", "--withdraw"], "")
+            .starts_with("this cosigner has no pending approval")
+    );
 }
 
 #[test]
@@ -329,7 +336,7 @@ fn a_member_approves_one_change_at_a_time_and_no_other_members_approval_counts_f
         let said = run(cluster.home(id), args, typed);
         assert!(said.0 == code && said.1.contains(says), "{said:?}");
     };
-    refused(1, &["approve"], "y\n", 2, "no member that answers has proposed a change");
+    refused(1, &["approve"], "y\n", 2, "no reachable cosigner has a pending proposal");
     refused(1, &["propose", "--threshold", "2"], "y\n", 2, "nothing to change");
     refused(1, &["propose", "--threshold", "1"], "y\n", 2, "unsafe");
     refused(1, &["propose", "--threshold", "3"], "", 3, "nothing was approved");
@@ -337,17 +344,29 @@ fn a_member_approves_one_change_at_a_time_and_no_other_members_approval_counts_f
     assert!(!cluster.home(1).join("next-certificate.key").exists());
 
     let said = told(cluster.home(1), &["propose", "--threshold", "3"], "y");
-    assert!(said.contains("stops signing whenever any cosigner is offline"), "{said}");
-    assert!(said.contains("Waiting for members 2 and 3"), "{said}");
-    refused(2, &["propose", "--remove", "3"], "y\n", 2, "member 1 has approved another change");
+    assert!(said.contains("will stop whenever any cosigner is offline"), "{said}");
+    assert!(said.contains("Waiting for cosigners 2 and 3"), "{said}");
+    refused(
+        2,
+        &["propose", "--remove", "3"],
+        "y\n",
+        2,
+        "cosigner 1 has approved a different change",
+    );
     // The approval of a member does not prevent a proposal to remove it.
     told(cluster.home(2), &["propose", "--remove", "1"], "y");
-    refused(2, &["propose", "--threshold", "3"], "y\n", 2, "another change is approved here");
-    refused(3, &["approve"], "y\n", 2, "one by member 1, one by member 2");
+    refused(
+        2,
+        &["propose", "--threshold", "3"],
+        "y\n",
+        2,
+        "this cosigner has already approved a different change",
+    );
+    refused(3, &["approve"], "y\n", 2, "one by cosigner 1, one by cosigner 2");
     told(cluster.home(2), &["approve", "--withdraw"], "");
     told(cluster.home(2), &["propose", "--threshold", "3", "--yes"], "");
     let waits = || found(&cluster, 1, "change_waits");
-    wait::until(PATIENCE, waits, || waits().contains("member 3 has not approved it"));
+    wait::until(PATIENCE, waits, || waits().contains("cosigner 3 has not approved it"));
     assert_eq!(list(&cluster, 3), before);
 
     assert!(told(cluster.home(3), &["approve"], "y").contains("approved by all"));
@@ -361,7 +380,7 @@ fn an_approval_outlives_a_restart_but_does_not_come_back_with_a_disk() {
     let (mut cluster, _asker) = started(Shape::new(2, 3));
     let is_approved = |cluster: &mut Cluster| {
         cluster.wait_ready(1);
-        run(cluster.home(1), &["approve"], "n\n").1.contains("member 1 has approved this change")
+        run(cluster.home(1), &["approve"], "n\n").1.contains("cosigner 1 has approved this change")
     };
     told(cluster.home(1), &["propose", "--threshold", "3"], "y");
     cluster.restart(1);

@@ -52,7 +52,7 @@ fn never_comes_back(cluster: &mut Cluster, add: &[&str]) {
     let ids = [1, 2, 4];
     ids.iter().for_each(|id| cluster.terminate(*id));
     let said = String::from_utf8(add_chain(cluster, &ids, add).stderr).unwrap();
-    assert!(said.contains("It cannot come back"), "{said}");
+    assert!(said.contains("cannot be added again"), "{said}");
 }
 
 const WHOLE: [&str; 4] = ["init", "--backend", "file", "--path"];
@@ -73,7 +73,7 @@ fn a_command_that_may_be_meant_for_the_chain_that_is_out_harms_neither_chain() {
     let state = |args: &[&str]| run(cluster.home(1), &[&["state"], args].concat(), "");
     let asks_which = |args: &[&str]| {
         let (code, said) = state(args);
-        assert!(code == 2 && said.contains("--chain-id is missing"), "{said}");
+        assert!(code == 2 && said.contains("several chains found, so pass --chain-id"), "{said}");
     };
     // The other chain is at height 9.
     let export = ["export", "--disk-is-never-restored"];
@@ -105,7 +105,7 @@ fn a_whole_key_leaves_the_list_when_members_change() {
     }
     assert!(!told(cluster.home(1), &["state", "show"], "").contains("another signer"));
     let said = String::from_utf8(add_chain(&cluster, &[1, 2, 4], &WHOLE).stderr).unwrap();
-    assert!(said.contains("It cannot come back"), "{said}");
+    assert!(said.contains("cannot be added again"), "{said}");
 }
 
 #[test]
@@ -143,7 +143,7 @@ fn a_key_whose_shares_were_renewed_does_not_count_its_generations_anew() {
         told(cluster.home(id), &["member", "drop-key", ENDED], ENDED);
     }
     let said = String::from_utf8(add_chain(&cluster, &[1, 2, 3], &SPLIT).stderr).unwrap();
-    assert!(said.contains("(generation 2). It cannot come back"), "{said}");
+    assert!(said.contains("(share generation 2). The key cannot be added again"), "{said}");
 
     // Nor as shards of Horcrux, which members take while they run.
     let file: serde_json::Value =
@@ -175,7 +175,7 @@ fn a_key_whose_shares_were_renewed_does_not_count_its_generations_anew() {
         .unwrap()
     };
     let [.., said] = [1, 2, 3].map(import);
-    assert!(said.contains("It cannot come back"), "{said}");
+    assert!(said.contains("cannot be added again"), "{said}");
 }
 
 #[test]
@@ -208,5 +208,5 @@ fn a_raise_says_that_it_takes_back_a_chain_that_was_taken_out() {
     cluster.terminate(1);
     let raise = ["state", "raise", "--chain-id", ENDED, "--height", "20"];
     let said = told(cluster.home(1), &raise, "");
-    assert!(said.contains("is taken back now"), "{said}");
+    assert!(said.contains("handed over, staged or suspended, and is now active"), "{said}");
 }

@@ -43,7 +43,7 @@ impl Members {
         let mut args = vec!["init", "--members-only", "--out", &out];
         args.extend(members.addresses.iter().flat_map(|address| ["--cosigner", address]));
         let said = cosigner(&args).done();
-        assert!(said.contains("no key yet") && said.contains("give the cluster a key"), "{said}");
+        assert!(said.contains("no key yet") && said.contains("running, add a key"), "{said}");
         members
     }
 
@@ -107,18 +107,18 @@ impl Members {
 fn members_without_a_key_run_say_what_is_missing_and_get_one() {
     let mut members = Members::made_at_once();
     let checked = members.run(0, &["config", "check", "--ops-listen", ""]).done();
-    assert!(checked.contains("is fit to start") && checked.contains("no key: "), "{checked}");
+    assert!(checked.contains("is ready to start") && checked.contains("no key: "), "{checked}");
     (0..3).for_each(|at| members.start(at));
     members.wait_for_key_alone();
     let answer = members.get(0, "/readyz").unwrap();
     assert_eq!(answer.status, 503);
-    assert!(answer.body.starts_with("no_key: make a new key with `cosigner keygen`"));
+    assert!(answer.body.starts_with("no_key: generate a new key with `cosigner keygen`"));
 
     let ops = format!("127.0.0.1:{}", members.ops[0]);
     let status = members.run(0, &["status", "--ops-listen", &ops]).done();
     assert!(status.contains("NOT READY  no_key: "), "{status}");
     let doctor = members.run(0, &["doctor", "--ops-listen", &ops]);
-    assert!(doctor.stdout.contains("the running node has no key yet"), "{}", doctor.stdout);
+    assert!(doctor.stdout.contains("the running cosigner has no key yet"), "{}", doctor.stdout);
     members.run(0, &["explain", "5", "--ops-listen", &ops]).refused(1, &["has no chain"]);
     members.run(1, &["address"]).refused(2, &["has no chain yet"]);
     assert_eq!(members.run(1, &["state", "show"]).done(), "no watermarks\n");
@@ -193,7 +193,7 @@ fn a_key_joins_homes_without_one() {
     for at in 0..3 {
         let checked = members.run(at, &["config", "check", "--ops-listen", ""]).done();
         assert!(checked.contains("chain split-1: 2-of-3, never signed"), "{checked}");
-        assert!(checked.contains("chain whole-1: whole key (file) can be used"), "{checked}");
+        assert!(checked.contains("chain whole-1: whole key (file) is usable"), "{checked}");
         assert!(!checked.contains("no key: "), "{checked}");
     }
 }
@@ -207,18 +207,18 @@ fn members_of_several_owners_make_the_same_list_from_their_lines() {
     assert_eq!(new(0, &members.addresses[0]).done(), lines[0], "the identity stays");
     let modes = modes(&members.home(0));
     assert!(modes.iter().all(|(_, _, mode)| mode & 0o77 == 0), "{modes:?}");
-    members.run(0, &["start"]).refused(2, &["has no list of members yet", "member list"]);
+    members.run(0, &["start"]).refused(2, &["has no member list yet", "`cosigner member list`"]);
 
     let all = lines.concat();
     let [a, b, c] = [&lines[0], &lines[1], &lines[2]];
     let home = members.home(0).display().to_string();
     let list = |at: usize, lines: &[&str]| members.run(at, &[&["member", "list"], lines].concat());
-    list(0, &[]).refused(2, &["give the lines"]);
+    list(0, &[]).refused(2, &["pass the join requests"]);
     list(0, &["nowhere.txt"]).refused(1, &["could not read nowhere.txt"]);
-    list(0, &[b, c]).refused(2, &["the line of this member", "is missing"]);
-    list(0, &[a]).refused(2, &["one line is not a cluster"]);
+    list(0, &[b, c]).refused(2, &["this cosigner's join request", "is missing"]);
+    list(0, &[a]).refused(2, &["got only one join request"]);
     list(0, &[a, b, &c.replace("127.0.0.1", "10.0.0.1")])
-        .refused(2, &["cannot reach this address"]);
+        .refused(2, &["which the other cosigners cannot reach"]);
 
     // By standard input, quoted, as a file, and in any order.
     let file = members.path("lines.txt");
@@ -240,8 +240,8 @@ fn members_of_several_owners_make_the_same_list_from_their_lines() {
     let shown = list(1, &[]).done();
     assert!(said[1].starts_with(&shown) && shown.matches("(this one)").count() == 1, "{shown}");
     assert_eq!(list(1, &[b, a, c]).done(), shown);
-    list(1, &[a, b]).refused(3, &["has a list of members already"]);
-    new(1, "127.0.0.1:1").refused(3, &["exists already"]);
+    list(1, &[a, b]).refused(3, &["already has a member list"]);
+    new(1, "127.0.0.1:1").refused(3, &["already exists"]);
 
     (0..3).for_each(|at| members.start(at));
     members.wait_for_key_alone();

@@ -54,7 +54,7 @@ fn a_cluster_signs_while_all_its_members_get_other_certificates() {
         let new = next(&cluster, 1);
         assert_eq!(next(&cluster, 1), new, "the same when it is run again");
         let refused = certificate(&cluster, 1, &["use"]).unwrap_err();
-        assert!(refused.contains("member 2: it does not accept the certificate"), "{refused}");
+        assert!(refused.contains("cosigner 2: it does not accept the certificate"), "{refused}");
         accept(&cluster, 1, &new);
         certificate(&cluster, 1, &["use"]).unwrap();
         cluster.terminate(1);
@@ -112,13 +112,13 @@ fn a_member_that_was_away_is_told_what_to_run() {
     let new = next(&cluster, 2);
     certificate(&cluster, 1, &["accept", "2", &new]).unwrap();
     let refused = certificate(&cluster, 2, &["use"]).unwrap_err();
-    assert!(refused.contains("member 3: it does not listen"), "{refused}");
+    assert!(refused.contains("cosigner 3: it is not listening"), "{refused}");
     certificate(&cluster, 2, &["use", "--without", "3"]).unwrap();
     cluster.restart(2);
     cluster.wait_ready(2);
     cluster.start(3);
     // Member 3 is dialled by member 2, and dials it for Raft.
-    let told = || cluster.log(3).contains("run `cosigner certificate accept` here");
+    let told = || cluster.log(3).contains("use `cosigner certificate accept`");
     wait::until(TIMEOUT, || "member 3 to say what to run".into(), told);
     certificate(&cluster, 3, &["accept", "2", &new]).unwrap();
     cluster.wait_all_linked();

@@ -68,10 +68,10 @@ fn a_cluster_signs_while_its_shares_are_renewed_and_former_ones_are_of_no_use() 
         // Another threshold is in force as soon as all operators want it, and can be taken back.
         for threshold in ["3", "2"] {
             let change = ["--chain-id", CHAIN, "--threshold", threshold];
-            for (id, waits_for) in [(1, "member 2"), (2, "member 3")] {
+            for (id, waits_for) in [(1, "cosigners 2 and 3"), (2, "cosigner 3")] {
                 let said = holders::waits(&cluster, id, &change);
                 assert!(
-                    said.contains(&format!("{waits_for} waits for its own operator")),
+                    said.contains(&format!("Now run the same command on {waits_for}")),
                     "{said}"
                 );
             }
@@ -98,7 +98,7 @@ fn a_cluster_signs_while_its_shares_are_renewed_and_former_ones_are_of_no_use() 
     let refused = cluster.start_command(3, cluster.home(3)).output().unwrap();
     let said = String::from_utf8(refused.stderr).unwrap();
     assert_eq!(refused.status.code(), Some(3), "{said}");
-    assert!(said.contains("from before its shares were renewed"), "{said}");
+    assert!(said.contains("predates a reshare"), "{said}");
 }
 
 #[test]
@@ -116,11 +116,11 @@ fn members_make_a_key_together_and_it_signs() {
         (done.status.code(), String::from_utf8([done.stdout, done.stderr].concat()).unwrap())
     };
     let (code, said) = keygen(&cluster, "1");
-    assert!(code == Some(1) && said.contains("1 of 3 is unsafe"), "{said}");
+    assert!(code == Some(1) && said.contains("1-of-3 threshold is unsafe"), "{said}");
     let (code, said) = keygen(&cluster, "2");
     assert!(code == Some(0) && said.contains("shares      2-of-3, generation 1"), "{said}");
     let (code, said) = keygen(&cluster, "2");
-    assert!(code == Some(1) && said.contains("has a key already"), "{said}");
+    assert!(code == Some(1) && said.contains("already has a key"), "{said}");
 
     // If all counted from 0, the file of one would fit the boot record of another.
     let shown = told(cluster.home(1), &["state", "show", "--json"], "");
@@ -179,14 +179,14 @@ fn says_who_is_missing_and_changes_nothing() {
     let mut cluster = Cluster::new(Shape::new(2, 3));
     cluster.start_all();
     let refused = reshare(&cluster, 1, &["--threshold", "1"]).unwrap_err();
-    assert!(refused.contains("1 of 3 is unsafe"), "{refused}");
+    assert!(refused.contains("1-of-3 threshold is unsafe"), "{refused}");
     cluster.terminate(3);
     let refused = reshare(&cluster, 1, &[]).unwrap_err();
-    assert!(refused.contains("member 3 cannot be reached"), "{refused}");
+    assert!(refused.contains("cosigner 3 cannot be reached"), "{refused}");
     assert_eq!(generation(&cluster), 1);
     cluster.terminate(2);
     let refused = reshare(&cluster, 2, &[]).unwrap_err();
-    assert!(refused.contains("no node listens"), "{refused}");
+    assert!(refused.contains("no cosigner is listening"), "{refused}");
 }
 
 /// What is left of a member that `member replace` has made anew.
@@ -230,7 +230,7 @@ fn two_of_four_are_too_few_to_let_a_new_machine_in() {
     accept(&cluster, 1);
     accept(&cluster, 2);
     cluster.start(4);
-    let waits = || cluster.fenced(4).is_some_and(|it| it.contains("2 of 3 answers"));
+    let waits = || cluster.fenced(4).is_some_and(|it| it.contains("2 of 3 responses"));
     wait::until(TIMEOUT, || cluster.log(4), waits);
     accept(&cluster, 3);
     wait::until(TIMEOUT, || cluster.log(4), || cluster.fenced(4).is_none());
@@ -332,7 +332,8 @@ fn a_cluster_grows_and_shrinks_while_it_signs() {
     let shard = cluster.directory().join("shard.json").display().to_string();
     let home = cluster.home(4).display().to_string();
     let export = ["share", "export", "--to", "horcrux", "--chain-id", CHAIN, "--out", &shard];
-    cosigner(&[&export[..], &["--home", &home]].concat()).refused(3, &["from 1 without a gap"]);
+    cosigner(&[&export[..], &["--home", &home]].concat())
+        .refused(3, &["consecutive IDs starting at 1"]);
     assert!(!Path::new(&shard).exists());
 }
 
@@ -399,7 +400,7 @@ fn members_are_added_and_removed_beside_a_node_that_runs_or_is_stopped() {
         let done = command().args(["member", "remove", member, "--home"]).arg(&home).output();
         String::from_utf8(done.unwrap().stderr).unwrap()
     };
-    assert!(remove("4").contains("names member 4, which leaves"));
+    assert!(remove("4").contains("an entry for cosigner 4, which is being removed"));
     with("");
     assert_eq!(remove("4"), "");
     assert_eq!(listed(&cluster), 4);
@@ -425,5 +426,5 @@ fn another_cosigner_gets_a_share_in_the_place_of_one_that_stays_a_member() {
         assert!(made.contains("2-of-3"), "{made}");
     }
     let refused = reshare(&cluster, 1, &["--add", "10.9.9.9:2222"]).unwrap_err();
-    assert!(refused.contains("no member of the list is at 10.9.9.9:2222"), "{refused}");
+    assert!(refused.contains("the member list has no cosigner at 10.9.9.9:2222"), "{refused}");
 }

@@ -93,20 +93,20 @@ fn a_home_is_looked_at_before_its_first_start() {
     cluster.status(2);
     let home = cluster.home(1).to_owned();
     let found = doctor(&home, &[]);
-    found.says("home", &["ok are fit to start"]);
+    found.says("home", &["ok keys and state are valid"]);
     found.says("ports", &["ok [node] listen", "ok [ops] listen"]);
-    found.says("members", &["warning member 3 at", "ok member 2 at"]);
+    found.says("members", &["warning cosigner 3 at", "ok cosigner 2 at"]);
     assert_eq!(found.findings["clock"].len(), 1, "the clock of member 2 is right");
-    found.says("core_dumps", &["ok out of core dumps"]);
+    found.says("core_dumps", &["ok excluded from core dumps"]);
     found.says("witness", &["ok in memory"]);
     assert!(found.findings.contains_key("disk_writes") && found.findings.contains_key("swap"));
-    assert!(!cluster.log(2).contains("a caller was refused"), "{}", cluster.log(2));
+    assert!(!cluster.log(2).contains("refused an incoming connection"), "{}", cluster.log(2));
 
     if let Some(ahead) = a_minute_ahead() {
         let found = doctor_by(ahead, &home, &[]);
         let clocks = &found.findings["clock"];
-        let said = clocks.iter().find(|text| text.contains("the clock of member 2 is at least"));
-        assert!(said.is_some_and(|text| text.ends_with(" s behind this machine's")), "{clocks:?}");
+        let said = clocks.iter().find(|text| text.contains("the clock of cosigner 2 is at least"));
+        assert!(said.is_some_and(|text| text.ends_with(" s behind the local clock")), "{clocks:?}");
     }
 
     // Each of the two at the other's address.
@@ -115,7 +115,7 @@ fn a_home_is_looked_at_before_its_first_start() {
     edit(&home, "[node]\n", &swapped);
     let taken = TcpListener::bind(cluster.ops(1)).unwrap();
     let found = doctor(&home, &[]);
-    found.says("members", &["problem shows the certificate sha256:", "warning member 2 at"]);
+    found.says("members", &["problem presents the certificate sha256:", "warning cosigner 2 at"]);
     found.says("ports", &["problem cannot be used: Address already in use", "ok [node] listen"]);
     assert_eq!(found.code, 1);
     // The home is as free as before.
@@ -130,25 +130,26 @@ fn a_running_node_is_asked_and_goes_on() {
     cluster.start_all();
     let home = cluster.home(1).to_owned();
     let found = doctor(&home, &[]);
-    found.says("home", &["ok are fit for the next start"]);
-    found.says("version", &["ok the running node is this program"]);
-    found.says("members", &["ok member 2 at", "ok member 3 at"]);
+    found.says("home", &["ok are valid for the next start"]);
+    found.says("version", &["ok the running cosigner and this binary are both version"]);
+    found.says("members", &["ok cosigner 2 at", "ok cosigner 3 at"]);
     assert!(!found.findings.contains_key("ports"), "the node has them");
     cluster.assert_running();
 
     cluster.kill(3);
     cluster.wait_leader();
     let found = doctor(&home, &[]);
-    found.says("members", &["problem member 3 at", "ok member 2 at"]);
+    found.says("members", &["problem cosigner 3 at", "ok cosigner 2 at"]);
     assert_eq!(found.code, 1);
     let unknown = cluster.ops(3).to_string();
-    doctor(&home, &["--ops-listen", &unknown]).says("status", &["problem tells nothing"]);
+    doctor(&home, &["--ops-listen", &unknown])
+        .says("status", &["problem its status is unavailable"]);
 
     edit(&home, "[node]\n", "[node]\nlisten_on = 1\n");
     let address = cluster.ops(1).to_string();
     let found = doctor(&home, &["--ops-listen", &address]);
     found.says("home", &["problem listen_on"]);
-    found.says("members", &["problem member 3 at", "ok member 2 at"]);
+    found.says("members", &["problem cosigner 3 at", "ok cosigner 2 at"]);
 }
 
 /// The address is for documentation: no machine has it.
@@ -172,7 +173,7 @@ fn the_exit_code_is_that_of_a_start_that_would_be_refused() {
     let home = cluster.home(1);
     disk::damage(&disk::watermark_file(home), &[0, 4096]);
     let found = doctor(home, &[]);
-    found.says("home", &["warning the watermark is damaged", "ok are fit to start"]);
+    found.says("home", &["warning the watermark is damaged", "ok keys and state are valid"]);
     let settings = home.join("cosigner.toml");
     fs::set_permissions(&settings, fs::Permissions::from_mode(0o644)).unwrap();
     let found = doctor(home, &[]);
@@ -188,7 +189,7 @@ fn the_exit_code_is_that_of_a_start_that_would_be_refused() {
         command().args(["doctor", "--rpc", "ftp://user:s3cret@127.0.0.1:1"]).output().unwrap();
     assert_eq!(done.status.code(), Some(2));
     let said = String::from_utf8_lossy(&done.stderr);
-    assert!(said.contains("write http://host:port") && !said.contains("s3cret"), "{said}");
+    assert!(said.contains("Use http://host:port") && !said.contains("s3cret"), "{said}");
 }
 
 #[test]
@@ -203,7 +204,7 @@ fn people_read_what_to_do_below_each_problem() {
         command().args(["doctor", "--home"]).arg(missing).env("PATH", path).output().unwrap();
     let text = String::from_utf8(done.stdout).unwrap();
     assert!(text.starts_with("problem  "), "{text}");
-    let clock = "\nwarning  the kernel says that the clock is not synchronised\n         run `timedatectl set-ntp true`";
+    let clock = "\nwarning  the clock is not synchronized\n         run `timedatectl set-ntp true`";
     assert!(text.contains(clock), "{text}");
     assert_eq!(String::from_utf8_lossy(&done.stderr), "cosigner: 1 problem was found\n");
 }

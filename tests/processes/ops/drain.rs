@@ -78,8 +78,11 @@ fn a_member_that_leads_and_has_the_validator_is_drained_while_every_vote_is_sign
     let text = String::from_utf8(said.stdout).unwrap();
     assert!(said.status.success(), "{text}{}", String::from_utf8_lossy(&said.stderr));
     let lines: Vec<&str> = text.lines().collect();
-    assert!(lines[0].ends_with(" leads") && !lines[0].contains(&drained.to_string()), "{text}");
-    assert!(lines[1].ends_with("letting its validator go"), "{text}");
+    assert!(
+        lines[0].ends_with(" is the leader") && !lines[0].contains(&drained.to_string()),
+        "{text}"
+    );
+    assert!(lines[1].ends_with("disconnecting from its node"), "{text}");
     assert_eq!(lines[2..], ["stopped"]);
     // The command has waited for this: nothing is left to wait for.
     assert_eq!(cluster.ended(drained).and_then(|status| status.code()), Some(0));
@@ -103,14 +106,14 @@ fn a_member_without_which_the_others_cannot_sign_goes_on_unless_it_is_forced() {
     cluster.kill(3);
     let sees_it = || cluster.status(1)["members"][2]["connected"] == false;
     wait::until(TIMEOUT, || "member 1 to miss member 3".into(), sees_it);
-    let says = ["needs 2 cosigners", "only member 2 can sign", "--force"];
+    let says = ["needs 2 cosigners", "only cosigner 2 can sign", "--force"];
     assert_refused(&drain(&cluster, 1, &[]), &says);
     assert!(matches!(asker.ask(&precommit(1), TIMEOUT), Ending::Signed(_)));
 
     let forced = drain(&cluster, 1, &["--force"]);
     assert!(forced.status.success(), "{}", String::from_utf8_lossy(&forced.stderr));
     assert_eq!(cluster.wait_ended(1).code(), Some(0));
-    assert_refused(&drain(&cluster, 1, &[]), &["no node listens"]);
+    assert_refused(&drain(&cluster, 1, &[]), &["no cosigner is listening"]);
 }
 
 #[test]
@@ -118,7 +121,7 @@ fn a_node_alone_is_stopped_only_by_force() {
     let mut cluster = Cluster::new(Shape::file(1));
     cluster.start(1);
     cluster.wait_ready(1);
-    assert_refused(&drain(&cluster, 1, &[]), &["signs alone", "--force"]);
+    assert_refused(&drain(&cluster, 1, &[]), &["standalone signer", "--force"]);
     cluster.assert_running();
     assert!(drain(&cluster, 1, &["--force"]).status.success());
     assert_eq!(cluster.wait_ended(1).code(), Some(0));

@@ -61,17 +61,17 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
     assert_eq!(told("4")["verdict"], "never_asked");
     assert_eq!(told("9")["verdict"], "not_reached");
     let text = explain(&cluster, &["6"]);
-    for part in ["signed in time", "conflicting_data", "watermark on disk", "coordinated"] {
+    for part in ["signed in time", "conflicting_data", "watermark written in", "coordinated"] {
         assert!(text.contains(part), "{part}: {text}");
     }
     let missed = explain(&cluster, &["--missed"]);
-    assert!(missed.starts_with("4  no validator asked\n"), "{missed}");
+    assert!(missed.starts_with("4  not requested by any node\n"), "{missed}");
 
     // A member that is away is named, and the others still tell their part.
     cluster.kill(3);
     let text = explain(&cluster, &["5"]);
-    assert!(text.contains("signed in time") && text.contains("no answer: member 3"), "{text}");
-    assert!(text.contains("member 3 is down or cannot be reached: run"), "{text}");
+    assert!(text.contains("signed in time") && text.contains("no response: cosigner 3"), "{text}");
+    assert!(text.contains("cosigner 3 is offline or unreachable. Run"), "{text}");
 
     let metrics = cluster.get(1, "/metrics").unwrap().body;
     for line in [
@@ -86,7 +86,7 @@ fn the_story_of_a_vote_is_gathered_from_all_members() {
     cluster.start(1);
     wait::until(TIMEOUT, || cluster.log(1), || cluster.try_status(1).is_some());
     let text = explain(&cluster, &["5"]);
-    assert!(text.contains("signed in time: member 1"), "{text}");
+    assert!(text.contains("signed in time: cosigner 1"), "{text}");
 }
 
 #[test]
@@ -109,6 +109,6 @@ fn a_vote_that_waited_for_a_frozen_cosigner_is_late() {
 
     let story = || explain(&cluster, &["9"]);
     wait::until(TIMEOUT, story, || {
-        story().contains(&format!("member {frozen}, which had stopped"))
+        story().contains(&format!("cosigner {frozen}, which had stopped"))
     });
 }

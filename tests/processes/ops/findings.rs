@@ -144,7 +144,7 @@ impl Day {
 #[test]
 fn members_that_are_down_are_named_with_what_the_cluster_can_still_lose() {
     let mut day = Day::begin();
-    assert!(get(&day.cluster, 1, "/").contains("the cluster can lose 1 member"));
+    assert!(get(&day.cluster, 1, "/").contains("the cluster can lose 1 cosigner"));
     day.cluster.kill(3);
     for id in [1, 2] {
         let finding = found(&day.cluster, id, "member_away");
@@ -154,7 +154,7 @@ fn members_that_are_down_are_named_with_what_the_cluster_can_still_lose() {
         );
     }
     day.cluster.kill(2);
-    assert!(found(&day.cluster, 1, "below_threshold").contains("members 2 and 3 are down"));
+    assert!(found(&day.cluster, 1, "below_threshold").contains("cosigners 2 and 3 are down"));
     let is_logged = || {
         ["nothing can be signed", "\"member_away\""]
             .iter()
@@ -169,7 +169,8 @@ fn members_that_are_down_are_named_with_what_the_cluster_can_still_lose() {
 
 #[test]
 fn a_cluster_in_which_all_must_sign_and_a_node_alone_are_well() {
-    for (shape, fact) in [(Shape::new(2, 2), "can lose no member"), (Shape::file(1), "signs alone")]
+    for (shape, fact) in
+        [(Shape::new(2, 2), "no redundancy left"), (Shape::file(1), "standalone signer")]
     {
         let day = Day::prepared(shape).started();
         assert!(get(&day.cluster, 1, "/").contains(fact));
@@ -193,7 +194,7 @@ fn a_share_that_does_not_fit_is_told_by_all_until_it_is_renewed() {
     assert!(found(&day.cluster, 2, "former_share").contains(remedy));
     assert!(get(&day.cluster, 2, "/readyz").starts_with("former_share: "));
     let [finding, _] = [1, 3].map(|id| {
-        let named = format!("chain {CHAIN}: member 2 cannot sign");
+        let named = format!("chain {CHAIN}: cosigner 2 cannot sign");
         let says = || found(&day.cluster, id, "member_unable");
         wait::some(TIMEOUT, says, || {
             Some(says()).filter(|it| it.contains(&named) && it.contains(remedy))
@@ -219,10 +220,16 @@ fn a_member_with_a_former_certificate_is_told_so_in_the_words_of_the_others() {
     disk::copy(&image, day.cluster.home(2));
     day.cluster.start(2);
     for id in [1, 3] {
-        assert!(found(&day.cluster, id, "link_refused").contains("former certificate of member 2"));
+        assert!(
+            found(&day.cluster, id, "link_refused").contains("previous certificate of cosigner 2")
+        );
     }
     let finding = found(&day.cluster, 2, "link_refused");
-    assert!(finding.contains("refuses member 2: it shows a former certificate"), "{finding}");
+    assert!(
+        finding
+            .contains("rejecting cosigner 2, which presents a certificate from before a rotation"),
+        "{finding}"
+    );
     let readyz = || get(&day.cluster, 2, "/readyz");
     wait::until(TIMEOUT, readyz, || !readyz().contains("start"));
     assert!(
@@ -269,7 +276,7 @@ fn two_homes_on_each_others_machines_are_named() {
     for id in day.cluster.ids() {
         let finding = found(&day.cluster, id, "wrong_address");
         assert!(
-            finding.contains("homes of members 1 and 2 are on each other's machines"),
+            finding.contains("directories of cosigners 1 and 2 are on each other's machines"),
             "{finding}"
         );
     }
@@ -312,7 +319,7 @@ fn a_chain_that_one_member_lacks_or_no_validator_asks_for_is_named_beside_anothe
     for id in day.cluster.ids() {
         let says = || found(&day.cluster, id, "validator_away");
         wait::until(TIMEOUT, says, || {
-            says().starts_with(&format!("chain {SECOND}: its validator at {address}"))
+            says().starts_with(&format!("chain {SECOND}: the node at {address}"))
         });
     }
     let _back = Asker::listen_on(&address);
@@ -326,7 +333,9 @@ fn settings_that_differ_are_named_with_their_values() {
     day.restart_with(3, |text| text.replace("[[chain]]", line));
     let finding = found(&day.cluster, 1, "settings_differ");
     assert!(
-        finding.contains("member 3 differ: bech32_prefix = \"osmo\" there, \"cosmos\" here"),
+        finding.contains(
+            "cosigner 3 has different settings (bech32_prefix = \"osmo\" there, \"cosmos\" here"
+        ),
         "{finding}"
     );
     day.restart_with(3, |text| text.replace(line, "[[chain]]"));
@@ -343,7 +352,7 @@ fn a_member_that_a_noise_validator_would_not_admit_is_named() {
     let other = Cluster::new(Shape::new(2, 3));
     fs::copy(other.home(1).join("identity.json"), &third).unwrap();
     day.restart_with(3, |same| same);
-    assert!(found(&day.cluster, 1, "identity_differs").contains("copy identity.json"));
+    assert!(found(&day.cluster, 1, "identity_differs").contains("Copy its identity.json"));
     fs::copy(first, third).unwrap();
     day.restart_with(3, |same| same);
     day.is_well();
@@ -378,12 +387,12 @@ fn a_height_that_is_too_far_ahead_and_a_chain_that_was_handed_over_name_the_comm
 fn a_validator_that_stops_asking_and_the_heights_that_it_has_left_out_are_named() {
     let mut day = Day::begin();
     (0..25).for_each(|_| day.signs());
-    assert!(found(&day.cluster, 2, "votes_stopped").contains("read the log of its node"));
+    assert!(found(&day.cluster, 2, "votes_stopped").contains("check the node's log"));
     day.height += 3;
     day.signs();
     for id in day.cluster.ids() {
         let finding = found(&day.cluster, id, "votes_missed");
-        assert!(finding.contains("3 of the last 30 votes missed"), "{finding}");
+        assert!(finding.contains("3 of the last 30 votes were missed"), "{finding}");
         assert!(day.run(id, &finding, "explain", 0).contains("never asked"));
     }
     (0..100).for_each(|_| day.signs());
@@ -403,7 +412,7 @@ fn a_member_that_joins_is_told_each_step_and_takes_over_the_settings() {
     });
     for (id, word) in [(new, "no_key"), (1, "member_unable")] {
         let says = || found(&day.cluster, id, word);
-        wait::until(TIMEOUT, says, || says().contains("run `cosigner reload`"));
+        wait::until(TIMEOUT, says, || says().to_lowercase().contains("run `cosigner reload`"));
     }
     reload(&day.cluster, new);
     day.is_well();
@@ -433,7 +442,7 @@ fn a_vote_that_has_waited_for_an_outage_is_missed_and_the_outage_is_its_cause() 
         "{explained}"
     );
     let listed = said(&day.cluster, holder, &["explain", "--missed"]);
-    assert!(listed.starts_with("2  ") && !listed.contains("no validator asked"), "{listed}");
+    assert!(listed.starts_with("2  ") && !listed.contains("not requested by any node"), "{listed}");
 }
 
 #[test]
@@ -453,9 +462,15 @@ fn a_watermark_that_was_raised_above_the_chain_and_a_ceiling_of_one_member_are_n
     on_stopped(&mut day, 3, &["state", "raise", "--height", "50"]);
     day.signs();
     let finding = found(&day.cluster, 1, "watermark_ahead");
-    assert!(finding.contains("member 3 signs nothing up to 50"), "{finding}");
-    assert!(said(&day.cluster, 1, &["status"]).contains("can lose no member"));
-    assert!(said(&day.cluster, 1, &["drain"]).contains("signs nothing up to 50"));
+    assert!(
+        finding.contains("cosigner 3 signs nothing up to its watermark at height 50"),
+        "{finding}"
+    );
+    assert!(said(&day.cluster, 1, &["status"]).contains("no redundancy left"));
+    assert!(
+        said(&day.cluster, 1, &["drain"])
+            .contains("signs nothing up to its watermark at height 50")
+    );
     day.height = 50;
     day.is_well_but(&["votes_missed"]);
 }

@@ -52,14 +52,20 @@ fn leadership_goes_to_the_member_that_is_named_and_else_to_another_one() {
     assert_eq!(said.code, Some(0), "{said:?}");
     let second = cluster.wait_leader();
     assert_ne!(second, first);
-    assert!(said.out.starts_with(&format!("member {second} leads now (term ")), "{said:?}");
+    assert!(
+        said.out.starts_with(&format!("cosigner {second} is now the leader (term ")),
+        "{said:?}"
+    );
     for id in [1, 2, 3] {
         hand_over(&cluster, id);
         let said = leader(&cluster, after(id), &[]);
-        assert!(said.out.starts_with(&format!("member {id} leads (term ")), "{said:?}");
+        assert!(said.out.starts_with(&format!("cosigner {id} is the leader (term ")), "{said:?}");
         // Once more: it leads already, wherever that is said.
         let again = leader(&cluster, after(id), &["transfer", "--to", &id.to_string()]);
-        assert!(again.out.starts_with(&format!("member {id} leads now (term ")), "{again:?}");
+        assert!(
+            again.out.starts_with(&format!("cosigner {id} is now the leader (term ")),
+            "{again:?}"
+        );
     }
 }
 
@@ -70,18 +76,19 @@ fn who_cannot_hand_over_says_why_and_where_to_ask() {
     let leading = cluster.wait_leader();
     let (follower, other) = (after(leading), after(after(leading)));
     let address = cluster.status(follower)["leader_addr"].as_str().unwrap().to_owned();
-    let leads = format!("member {leading} leads");
+    let leads = format!("cosigner {leading} is the leader");
     let told = format!("cosigner leader transfer --to {follower}");
     let to = follower.to_string();
     leader(&cluster, follower, &["transfer", "--to", &to]).refused(1, &[&leads, &address, &told]);
-    leader(&cluster, leading, &["transfer", "--to", "9"]).refused(2, &["member 9", "1, 2, 3"]);
-    leader(&cluster, leading, &["transfer", "--to", "16"]).refused(2, &["1 to 15"]);
+    leader(&cluster, leading, &["transfer", "--to", "9"]).refused(2, &["cosigner 9", "1, 2, 3"]);
+    leader(&cluster, leading, &["transfer", "--to", "16"]).refused(2, &["between 1 and 15"]);
 
     let socket = cluster.home(follower).join("state/control");
     assert!(socket.exists());
     cluster.terminate(follower);
     assert!(!socket.exists(), "a clean end leaves no socket");
-    leader(&cluster, follower, &["transfer"]).refused(1, &["no node listens", "cosigner status"]);
+    leader(&cluster, follower, &["transfer"])
+        .refused(1, &["no cosigner is listening", "cosigner status"]);
     leader(&cluster, follower, &[]).refused(1, &["no answer from"]);
     leader(&cluster, leading, &["transfer", "--to", &to]).refused(1, &[&leads_on(follower)]);
 
@@ -89,7 +96,7 @@ fn who_cannot_hand_over_says_why_and_where_to_ask() {
     let socket = cluster.home(other).join("state/control");
     cluster.kill(other);
     assert!(socket.exists());
-    leader(&cluster, other, &["transfer"]).refused(1, &["no node listens"]);
+    leader(&cluster, other, &["transfer"]).refused(1, &["no cosigner is listening"]);
     cluster.start(other);
     cluster.wait_ready(other);
     hand_over(&cluster, other);
@@ -97,7 +104,9 @@ fn who_cannot_hand_over_says_why_and_where_to_ask() {
 
 /// What the leader says of a successor that is away.
 fn leads_on(successor: usize) -> String {
-    format!("no member can take over, so this one stays the leader: member {successor}")
+    format!(
+        "no other cosigner can take over, so this cosigner remains the leader: cosigner {successor}"
+    )
 }
 
 #[test]
@@ -105,8 +114,11 @@ fn a_node_alone_leads_for_ever() {
     let mut cluster = Cluster::new(Shape::file(1));
     cluster.start(1);
     cluster.wait_ready(1);
-    assert_eq!(leader(&cluster, 1, &[]).out, "this node signs alone\n");
-    leader(&cluster, 1, &["transfer"]).refused(2, &["signs alone"]);
+    assert_eq!(
+        leader(&cluster, 1, &[]).out,
+        "this is a standalone signer, so there is no leader\n"
+    );
+    leader(&cluster, 1, &["transfer"]).refused(2, &["standalone signer"]);
 }
 
 /// Set when it is dropped, also by a panic.

@@ -84,15 +84,15 @@ fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
     browser.open(&origin);
 
     // The whole cluster from a member that no validator is connected to.
-    browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No vote yet"]);
+    browser.wait_shown(&["live", "All is well", "3 of 3 cosigners", "No votes yet"]);
     let voting = Voting::begin(asker);
     let has_votes =
         || browser.eval("document.querySelectorAll('.votes > .signed').length > 60") == true;
     wait::until(TIMEOUT, || "60 votes".into(), has_votes);
-    browser.wait_shown(&["asks member 2", "votes signed, usually within"]);
+    browser.wait_shown(&["sends requests to cosigner 2", "votes signed, median"]);
     browser.picture("light");
     voting.skips.store(true, Ordering::Relaxed);
-    browser.wait_shown(&["votes missed", "run cosigner explain"]);
+    browser.wait_shown(&["votes were missed", "Run cosigner explain"]);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
 
     // By keyboard alone: to the newest vote, to an older one, and what is known of it. That must not be the one left out.
@@ -104,12 +104,12 @@ fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
         browser.press("Tab");
     }
     browser.press("ArrowLeft");
-    browser.wait_shown(&["Height ", "What each member did"]);
+    browser.wait_shown(&["Height ", "What each cosigner did"]);
     while browser.eval("document.activeElement.nodeName") != "SUMMARY" {
         browser.press("Tab");
     }
     browser.press("Enter");
-    browser.wait_shown(&["watermark on disk"]);
+    browser.wait_shown(&["watermark written in"]);
 
     browser.look(1100, true);
     assert!(browser.eval(CONTRAST).as_f64() >= Some(4.5));
@@ -120,13 +120,8 @@ fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
 
     cluster.kill(3);
     let address = cluster.status(1)["members"][2]["address"].as_str().unwrap().to_owned();
-    let away = format!("Member 3 at {address} is down or cannot be reached");
-    browser.wait_shown(&[
-        "Votes are signed, but look at this",
-        &away,
-        "Start it",
-        "2 of 3 cosigners",
-    ]);
+    let away = format!("Cosigner 3 at {address} is offline or unreachable");
+    browser.wait_shown(&["Signing, with warnings", &away, "Start it", "2 of 3 cosigners"]);
     browser.picture("member-killed");
     browser.look(360, true);
     assert_eq!(browser.eval("document.documentElement.scrollWidth"), json!(360));
@@ -141,7 +136,7 @@ fn tells_what_is_wrong_in_a_browser_while_a_cluster_signs_and_loses_members() {
     cluster.start(3);
     browser.wait_shown(&["3 of 3 cosigners"]);
     cluster.kill(1);
-    browser.wait_shown(&["This cosigner does not answer", "another member"]);
+    browser.wait_shown(&["This cosigner is not responding", "another cosigner"]);
     cluster.start(1);
     browser.wait_shown(&["live", "3 of 3 cosigners"]);
     voting.end();

@@ -1,5 +1,5 @@
 //! `/metrics` and `/status` of real processes: the text parses, the counters add up to what was asked,
-//! and docs/metrics.md names what is exported.
+//! and docs/reference/metrics.md names what is exported.
 
 #![allow(
     clippy::unwrap_used,
@@ -134,7 +134,7 @@ fn signs(asker: &mut Asker, ask: &Ask) {
     assert!(matches!(ending, Ending::Signed(_)), "{ending:?}");
 }
 
-/// As docs/metrics.md shows it.
+/// As docs/reference/metrics.md shows it.
 fn table() -> String {
     let mut table = String::from("| metric | type | labels | what it says |\n|---|---|---|---|\n");
     for &Metric { name, kind, labels, help, .. } in descriptions() {
@@ -149,11 +149,11 @@ fn table() -> String {
 
 #[test]
 fn the_page_about_metrics_names_what_is_exported() {
-    let page = std::fs::read_to_string("docs/metrics.md").unwrap();
+    let page = std::fs::read_to_string("docs/reference/metrics.md").unwrap();
     let table = table();
     assert!(
         page.contains(&table),
-        "docs/metrics.md does not have this table; paste it:\n\n{table}"
+        "docs/reference/metrics.md does not have this table; paste it:\n\n{table}"
     );
     // Expressions, too, name metrics that there are.
     let known: BTreeSet<String> = descriptions()

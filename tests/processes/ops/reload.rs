@@ -17,7 +17,7 @@ use crate::support::votes::{signs, started};
 use crate::support::wait::TIMEOUT;
 use crate::support::{key, ports, wait};
 
-const IN_FORCE: &str = "reload: in force";
+const IN_FORCE: &str = "reload: applied";
 
 /// A change that does no harm.
 fn change(cluster: &Cluster, id: usize) {
@@ -44,7 +44,10 @@ fn ended(command: Child) -> (i32, String) {
 
 fn refused(cluster: &Cluster, id: usize) -> String {
     let (code, said) = ended(begin(cluster, id, &["reload"]));
-    assert!(code == 2 && said.ends_with("The node goes on as it was.\n"), "{code}: {said}");
+    assert!(
+        code == 2 && said.ends_with("The previous configuration is still active.\n"),
+        "{code}: {said}"
+    );
     said
 }
 
@@ -81,7 +84,7 @@ fn members_that_are_told_at_once_take_turns_and_every_vote_is_signed() {
             assert!(
                 code == 0
                     && said.starts_with("changed: [[validator]]\n")
-                    && said.ends_with("in force\n"),
+                    && said.ends_with("applied\n"),
                 "{said}"
             );
         }
@@ -111,18 +114,18 @@ fn what_cannot_take_effect_changes_nothing() {
     let (_, checked) = ended(begin(&cluster, 1, &["config", "check"]));
     assert!(checked.contains("listn") && refused(&cluster, 1).starts_with(&checked), "{checked}");
     with(before.replace("id = 1\n", "id = 2\n"));
-    assert!(refused(&cluster, 1).contains("[node] id cannot change"));
+    assert!(refused(&cluster, 1).contains("[node] id cannot be changed"));
     with(before.replace("[node]", "[node]\nkeys_secret = \"prompt\""));
-    assert!(refused(&cluster, 1).contains("somebody has to type the passphrase"));
+    assert!(refused(&cluster, 1).contains("the passphrase must be typed again"));
     with(before.replace("[node]", "[node]\nkeys_secret = \"file:gone\""));
     assert!(refused(&cluster, 1).contains("gone"));
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
     with(before.replace(&cluster.ops(1).to_string(), &taken.local_addr().unwrap().to_string()));
-    assert!(refused(&cluster, 1).contains("cannot be listened on"));
+    assert!(refused(&cluster, 1).contains("cannot bind"));
 
     assert!(!cluster.log(1).contains("\"stopped\""), "{}", cluster.log(1));
     let renewed = told(cluster.home(2), &["reshare"], "");
-    assert!(!renewed.contains("does not use its share"), "{renewed}");
+    assert!(!renewed.contains("is not using its"), "{renewed}");
     signs(&mut asker, 2);
 }
 
@@ -143,7 +146,7 @@ fn a_start_that_refuses_the_new_settings_goes_on_with_those_from_before() {
     fs::write(&file, before).unwrap();
     assert_eq!(reload(&cluster, 1), "nothing has changed\n");
     change(&cluster, 1);
-    assert!(reload(&cluster, 1).contains("in force"));
+    assert!(reload(&cluster, 1).contains("applied"));
     signs(&mut asker, 3);
     cluster.assert_running();
 }
@@ -156,16 +159,16 @@ fn a_member_that_is_needed_waits_for_the_others_unless_it_is_forced() {
     wait::until(TIMEOUT, || cluster.log(1), is_gone);
     change(&cluster, 1);
     let waiting = begin(&cluster, 1, &["reload"]);
-    wait_logged(&cluster, 1, "only member 2 can sign");
-    assert!(found(&cluster, 2, "action_pending").contains("member 1: a reload waits"));
+    wait_logged(&cluster, 1, "only cosigner 2 can sign");
+    assert!(found(&cluster, 2, "action_pending").contains("cosigner 1: a reload is waiting"));
     signs(&mut asker, 2);
     assert!(!cluster.log(1).contains(IN_FORCE));
 
     change(&cluster, 2);
-    assert!(told(cluster.home(2), &["reload", "--force"], "").contains("in force"));
+    assert!(told(cluster.home(2), &["reload", "--force"], "").contains("applied"));
     cluster.start(3);
     let (code, said) = ended(waiting);
-    assert!(code == 0 && said.contains("waits: a signature for chain"), "{said}");
+    assert!(code == 0 && said.contains("waiting: chain"), "{said}");
     signs(&mut asker, 3);
 }
 
@@ -194,7 +197,7 @@ fn a_node_that_is_stopped_while_it_reloads_stays_stopped() {
     let leader = cluster.wait_leader();
     change(&cluster, leader);
     signal(&cluster, leader, Signal::HUP);
-    wait_logged(&cluster, leader, "this node will start anew");
+    wait_logged(&cluster, leader, "this cosigner will restart");
     signal(&cluster, leader, Signal::TERM);
     cluster.wait_ended(leader);
 }
@@ -214,7 +217,10 @@ fn reload_waits_for_a_cosigner_that_is_restarting_but_not_for_a_stopped_one() {
 
     cluster.terminate(1);
     let (code, said) = ended(begin(&cluster, 1, &["reload"]));
-    assert!(code == 1 && said.contains("no node listens") && !said.contains("waiting"), "{said}");
+    assert!(
+        code == 1 && said.contains("no cosigner is listening") && !said.contains("waiting"),
+        "{said}"
+    );
 }
 
 #[test]
@@ -225,7 +231,7 @@ fn a_first_share_is_used_also_where_it_comes_into_force_after_a_restart() {
     [new, 1, 2].into_iter().for_each(|id| drop(waits(&cluster, id, &add)));
     let mut last = begin(&cluster, 3, &["reshare", "--add", &address]);
     for line in BufReader::new(last.stderr.take().unwrap()).lines().map_while(Result::ok) {
-        if line.contains("checked and stored") {
+        if line.contains("verified and stored") {
             cluster.kill(new);
         }
     }
@@ -260,7 +266,7 @@ fn a_share_that_arrives_is_used_at_once() {
             all["chain"].as_array_mut().unwrap().retain(|it| it["id"].as_str() != Some("second-1"));
             all.to_string()
         });
-        assert!(reload(&cluster, id).contains("in force"));
+        assert!(reload(&cluster, id).contains("applied"));
     }
     signs(&mut asker, 3);
     cluster.assert_running();
@@ -276,7 +282,7 @@ fn a_reload_is_refused_if_the_file_of_a_service_key_is_gone() {
         ports::free()
     );
     edit(&cluster, 1, |text| format!("{text}\n{service}"));
-    assert!(told(cluster.home(1), &["reload"], "").contains("in force"));
+    assert!(told(cluster.home(1), &["reload"], "").contains("applied"));
 
     fs::remove_file(&file).unwrap();
     change(&cluster, 1);
@@ -306,19 +312,19 @@ fn a_reload_is_refused_if_the_key_in_a_token_could_not_be_opened_again() {
     fs::remove_file(token.pin_file()).unwrap();
     assert!(refused(&cluster, 1).contains(token.pin_file().to_str().unwrap()));
     token.write_pin("a wrong one");
-    assert!(refused(&cluster, 1).contains("has refused the PIN"));
+    assert!(refused(&cluster, 1).contains("has already rejected this PIN"));
     token.write_pin(PIN);
     edit(&cluster, 1, |text| text.replace("key_label = \"", "key_label = \"mistyped-"));
     assert!(refused(&cluster, 1).contains("mistyped-"));
     signs(&mut asker, 2);
 
     edit(&cluster, 1, |text| text.replace("mistyped-", ""));
-    assert!(told(cluster.home(1), &["reload"], "").contains("in force"));
+    assert!(told(cluster.home(1), &["reload"], "").contains("applied"));
     signs(&mut asker, 3);
 
     // A key that fails already must not keep the operator from reloading.
     token.pull_out();
     found(&cluster, 1, "key_unavailable");
     change(&cluster, 1);
-    assert!(told(cluster.home(1), &["reload"], "").contains("in force"));
+    assert!(told(cluster.home(1), &["reload"], "").contains("applied"));
 }

@@ -19,7 +19,7 @@ fn a_staged_chain_leaves_the_cosigners_ready_and_each_unfinished_step_is_shown()
     assert_eq!(second.import(&cluster, 1).0, 0);
     assert!(
         found(&cluster, 2, "action_pending")
-            .contains("member 1: the key of chain second-1 is imported")
+            .contains("cosigner 1: the key of chain second-1 is imported")
     );
     (2..=3).for_each(|id| assert_eq!(second.import(&cluster, id).0, 0));
 

@@ -43,7 +43,9 @@ fn commands_beside_a_running_node_need_neither_its_lock_nor_for_its_status_a_hom
     cluster.start_all();
     let home = cluster.home(1).display().to_string();
     let checked = cosigner(&["config", "check", "--home", &home]).done();
-    assert!(checked.contains("fit for the next start") && checked.contains("A node runs"));
+    assert!(
+        checked.contains("ready for the next start") && checked.contains("The cosigner is running")
+    );
 
     let signed = asker.ask(&Ask::new(Kind::Prevote, 1, [1; 32]), PATIENCE);
     assert!(matches!(signed, Ending::Signed(_)), "{signed:?}");

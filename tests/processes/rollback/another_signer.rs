@@ -118,13 +118,13 @@ fn whoever_has_no_share_exports_no_state() {
     cluster.terminate(new);
     let (code, said) = state(&cluster, new, &["export", "--chain-id", CHAIN]);
     assert_eq!(code, Some(3), "{said}");
-    for says in ["has no share of the key", "export from members 1, 2 and 3"] {
+    for says in ["has no share of the key", "Export from cosigners 1, 2 and 3"] {
         assert!(said.contains(says), "{said}");
     }
     // Whoever has one cannot know whether that member has got one since.
     cluster.terminate(1);
     let said = done(&cluster, 1, &["export"]);
-    assert!(said.contains("export from every member of the list"), "{said}");
+    assert!(said.contains("Export from every cosigner in the member list"), "{said}");
 }
 
 /// Member 3 was away when 4 took its place, and comes back; 4 was not started again; the disk of 1 goes back to before that.
@@ -309,7 +309,8 @@ fn a_node_alone_whose_disk_went_back_signs_for_no_chain_before_all_are_raised() 
             let remedy = format!("--chain-id {chain} --height H");
             assert_eq!(said.contains(&remedy), chains.contains(&chain), "{chain}: {said}");
         }
-        assert!(!said.contains("remove"), "{said}");
+        let rest = said.replace("remove the chain from cosigner.toml", "");
+        assert!(!rest.to_lowercase().contains("remove"), "{said}");
     };
     refused(&mut cluster, &[CHAIN, "other-1"]);
     done(&cluster, 1, &["raise", "--chain-id", CHAIN, "--height", "20"]);
@@ -341,7 +342,7 @@ fn a_node_alone_makes_no_watermark_anew_below_what_it_remembers() {
     fs::write(&old_state, r#"{"height": "6", "round": 0, "step": 2}"#).unwrap();
     let is_refused = |args: &[&str]| {
         let (code, said) = state(&cluster, 1, args);
-        assert!(code == Some(3) && said.contains("has signed at 6/0/3"), "{args:?}: {said}");
+        assert!(code == Some(3) && said.contains("the key signed at 6/0/3"), "{args:?}: {said}");
     };
     fs::write(&file, "damaged").unwrap();
     is_refused(&["raise", "--height", "5"]);
@@ -370,7 +371,7 @@ fn a_node_alone_knows_an_older_watermark_by_its_history_also_after_a_reboot() {
     let said = refused_start(cluster.start_command(1, cluster.home(1)));
     assert!(said.contains("gone back in time"), "{said}");
     let (code, said) = state(&cluster, 1, &["raise", "--height", "5"]);
-    assert!(code == Some(3) && said.contains("has signed at 6/0/3"), "{said}");
+    assert!(code == Some(3) && said.contains("the key signed at 6/0/3"), "{said}");
     done(&cluster, 1, &["raise", "--height", "6"]);
     start(&mut cluster, &[1]);
     refuses(&cluster, &mut asker, 6, 2);
@@ -391,8 +392,11 @@ fn whoever_makes_a_watermark_anew_is_told_to_think_of_another_signer() {
     let (mut cluster, _asker) = started(Shape::file(1));
     cluster.terminate(1);
     let file = disk::watermark_file(cluster.home(1));
-    let warns =
-        |args: &[&str]| state(&cluster, 1, args).1.contains("another signer has this chain");
+    let warns = |args: &[&str]| {
+        let (_, said) = state(&cluster, 1, args);
+        said.contains("another signer now signs for this chain")
+            || said.contains("another signer has taken over this chain")
+    };
     assert!(!warns(&["raise", "--height", "5"]), "a whole file knows");
     fs::write(&file, "").unwrap();
     for args in [&["show"][..], &["show", "--json"], &["raise", "--height", "6"]] {
@@ -499,7 +503,7 @@ fn nothing_is_exported_while_a_member_may_not_know_what_former_holders_have_sign
         keys.set_unsettled(&ChainId::new(CHAIN).unwrap(), former).unwrap();
     };
     unsettled(Some(&[1, 2, 3].map(|id| MemberId::new(id).unwrap()).into()));
-    exports_nothing(&cluster, "`cosigner reshare` again as before");
+    exports_nothing(&cluster, "`cosigner reshare`, repeat that command");
     unsettled(None);
     done(&cluster, 1, &["export"]);
 }
@@ -513,7 +517,7 @@ fn nothing_is_exported_by_a_member_that_has_heard_of_later_shares() {
     let (mut file, ..) = WatermarkFile::open(&dir, &chain, &cluster.public_key().id()).unwrap();
     file.write(&file.record().clone().with_lowest(2)).unwrap();
     drop(file);
-    exports_nothing(&cluster, "other cosigners have later shares");
+    exports_nothing(&cluster, "other cosigners have a newer share generation");
 }
 
 /// Member 1, neither its state nor a shard for Horcrux.
@@ -558,12 +562,12 @@ fn two_homes_of_a_machine_never_sign_with_one_key_beside_each_other() {
     let beside = beside.args(["--ops-listen", ""]).output().unwrap();
     let said = String::from_utf8(beside.stderr).unwrap();
     assert_eq!(beside.status.code(), Some(3), "{said}");
-    assert!(said.contains("another process of this cosigner runs on this machine"), "{said}");
+    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
     // Nor is it made ready for that.
     let raise = ["raise", "--chain-id", CHAIN, "--height", "9"];
     let (code, said) = said_to(&copy, &memory, "", &raise);
     assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("another process of this cosigner runs on this machine"), "{said}");
+    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
 }
 
 /// An older image of the disk is put back, its chain is taken out as the refusal says, and another signer goes on; then a newer
@@ -633,7 +637,7 @@ fn a_node_alone_does_not_sign_beside_a_cluster_that_has_its_key() {
     let mut beside = cluster.start_command(1, &second_home(&cluster));
     beside.env("RUNTIME_DIRECTORY", cluster.memory(1));
     let said = refused_start(beside);
-    assert!(said.contains("another process of this cosigner runs on this machine"), "{said}");
+    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
 }
 
 /// It does not start without, so another signer may have the key meanwhile.
@@ -694,10 +698,10 @@ fn a_node_alone_takes_no_command_for_a_chain_that_is_out_as_one_for_the_other() 
     WatermarkFile::create(&cluster.home(1).join("state/watermarks"), &out, &key, &record).unwrap();
     let export = ["state", "export", "--disk-is-never-restored"];
     for (args, says) in [
-        (&export[..], "--chain-id is missing"),
-        (&["begin", "--state-height", "15"], "--chain-id is missing"),
-        (&["state", "ceiling", "--clear"], "--chain-id is missing"),
-        (&["state", "export", "--chain-id", "out-1"], "put its [[chain]] back"),
+        (&export[..], "several chains found, so pass --chain-id"),
+        (&["begin", "--state-height", "15"], "several chains found, so pass --chain-id"),
+        (&["state", "ceiling", "--clear"], "several chains found, so pass --chain-id"),
+        (&["state", "export", "--chain-id", "out-1"], "add its [[chain]] table back"),
     ] {
         let (code, said) = crate::support::cli::run(cluster.home(1), args, "");
         assert!(code == 2 && said.contains(says), "{said}");
@@ -724,7 +728,7 @@ fn a_boot_record_that_a_new_state_does_not_know_of_proves_no_image() {
     stop_all(&mut cluster);
     disk::copy(&image, &home);
     let (code, said) = state(&cluster, 1, &["export"]);
-    assert!(code == Some(3) && said.contains("nothing proves"), "{said}");
+    assert!(code == Some(3) && said.contains("this disk is unverified"), "{said}");
 }
 
 #[test]
@@ -745,7 +749,7 @@ fn a_boot_record_in_a_place_of_the_settings_proves_no_image_after_an_older_one_h
     stop_all(&mut cluster);
     disk::copy(&newer, &home);
     let (code, said) = state(&cluster, 1, &["export"]);
-    assert!(code == Some(3) && said.contains("would sign them again"), "{said}");
+    assert!(code == Some(3) && said.contains("can make the new signer double-sign"), "{said}");
 }
 
 #[test]
@@ -854,15 +858,18 @@ fn nobody_goes_on_from_the_export_of_a_disk_that_may_be_old() {
     for args in [&never_restored[..1], &never_restored] {
         let (code, said) = state(&cluster, 1, args);
         assert_eq!(code, Some(3), "{said}");
-        assert!(said.contains("gone back in time") && said.contains("--state-height"), "{said}");
+        assert!(
+            said.contains("this disk was rolled back") && said.contains("--state-height"),
+            "{said}"
+        );
     }
     cluster.reboot(1);
     let (code, said) = state(&cluster, 1, &never_restored);
-    assert!(code == Some(3) && said.contains("gone back in time"), "it is noted: {said}");
+    assert!(code == Some(3) && said.contains("this disk was rolled back"), "it is noted: {said}");
     disk::copy(&before, cluster.home(1));
     let (code, said) = state(&cluster, 1, &["export"]);
     assert_eq!(code, Some(3), "{said}");
-    assert!(said.contains("nothing proves that this disk is current"), "{said}");
+    assert!(said.contains("this disk is unverified"), "{said}");
     assert!(done(&cluster, 1, &never_restored).contains("\"90\""), "the operator's word");
 }
 
@@ -875,12 +882,10 @@ fn a_command_says_where_an_older_disk_would_still_count_as_current() {
     let (memory, away) = (cluster.memory(1), cluster.memory(1).with_extension("away"));
     fs::rename(memory, &away).unwrap();
     let ceiling = |height| done(&cluster, 1, &["ceiling", "--height", height]);
-    assert!(
-        ceiling("200").contains("the witness that the last start of this cosigner had is not here")
-    );
+    assert!(ceiling("200").contains("cannot find the boot record of this cosigner's last start"));
     let _ = fs::remove_dir_all(memory);
     fs::rename(&away, memory).unwrap();
-    assert!(!ceiling("201").contains("witness"));
+    assert!(!ceiling("201").contains("boot record"));
 }
 
 #[test]
@@ -959,7 +964,7 @@ fn a_disk_that_went_back_is_not_trusted_whatever_commands_have_written_since() {
     disk::put_back(&cluster, 1, &image);
     done(&cluster, 1, &["ceiling", "--height", "1000"]);
     let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
-    assert!(code == Some(3) && said.contains("gone back in time"), "{said}");
+    assert!(code == Some(3) && said.contains("this disk was rolled back"), "{said}");
 }
 
 #[test]
@@ -973,7 +978,10 @@ fn a_disk_that_a_command_has_refused_is_not_trusted_after_a_reboot() {
         disk::put_back(&cluster, 1, &image);
         for command in [first, "trust-disk"] {
             let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &[command]);
-            assert!(code == Some(3) && said.contains("gone back in time"), "{first}: {said}");
+            assert!(
+                code == Some(3) && said.contains("this disk was rolled back"),
+                "{first}: {said}"
+            );
             cluster.reboot(1);
         }
     }
@@ -997,7 +1005,7 @@ fn a_disk_that_went_back_is_not_trusted_however_often_it_was_started() {
     for _ in 0..8 {
         let (code, said) = said_to(cluster.home(1), cluster.memory(1), "trust\n", &["trust-disk"]);
         assert_eq!(code, Some(3), "{said}");
-        assert!(said.contains("gone back in time"), "{said}");
+        assert!(said.contains("this disk was rolled back"), "{said}");
         cluster.start(1);
         cluster.wait_fenced_for(1, &[3]);
         cluster.terminate(1);
@@ -1051,7 +1059,7 @@ fn a_disk_that_another_member_has_shown_to_be_old_is_not_trusted_before_it_is_pr
     cluster.wait_fenced_for(1, &[3]);
     reboot(&mut cluster);
     let (code, said) = trust(&cluster);
-    assert!(code == Some(3) && said.contains("gone back in time"), "{said}");
+    assert!(code == Some(3) && said.contains("this disk was rolled back"), "{said}");
     cluster.start(3);
     cluster.start(1);
     cluster.wait_ready(1);
@@ -1310,7 +1318,7 @@ fn two_nodes_alone_with_one_key_see_each_other_wherever_their_witnesses_are() {
     let mut beside = cluster.start_command(1, &second_home(&cluster));
     beside.env("RUNTIME_DIRECTORY", cluster.memory_of_another_machine());
     let said = refused_start(beside);
-    assert!(said.contains("another process of this cosigner runs on this machine"), "{said}");
+    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
     signs(&mut asker, 4, 1);
 }
 
@@ -1344,7 +1352,7 @@ fn repairing_a_watermark_does_not_take_a_chain_back_from_another_signer() {
     // Damaged; older than this machine has seen it; restored with a reboot.
     for height in ["9", "10", "11"] {
         let said = done(&cluster, 1, &["raise", "--height", height]);
-        assert!(said.contains("handed over to another signer, and stays so"), "{said}");
+        assert!(said.contains("still not active, because another signer may have it"), "{said}");
         assert!(done(&cluster, 1, &["show"]).contains("handed over"));
         if height != "11" {
             disk::copy(&image, cluster.home(1));
@@ -1354,7 +1362,10 @@ fn repairing_a_watermark_does_not_take_a_chain_back_from_another_signer() {
         }
     }
     let said = done(&cluster, 1, &["raise", "--height", "11"]);
-    assert!(said.contains("is taken back now") && said.contains("It signs again"), "{said}");
+    assert!(
+        said.contains("and is now active") && said.contains("This cosigner signs again"),
+        "{said}"
+    );
     cluster.start(1);
     signs(&mut asker, 12, 1);
 }

@@ -87,7 +87,7 @@ fn a_reshare_or_a_new_chain_makes_a_backup_obsolete_and_restore_names_the_way_fo
     told(cluster.home(1), &["reshare"], "");
     assert!(
         found(&cluster, 1, "backup_obsolete")
-            .contains(&format!("member 2 is obsolete: chain {CHAIN} was reshared"))
+            .contains(&format!("cosigner 2 is obsolete: chain {CHAIN} was reshared"))
     );
     cluster.terminate(2);
     assert!(said(&cluster, 2, &["doctor"]).contains("the last backup is obsolete"));
@@ -133,15 +133,15 @@ fn a_wrong_passphrase_a_truncated_file_or_a_home_in_use_writes_nothing() {
         let (found, text) = restore(cluster, 1, name, more);
         assert!(found == code && text.contains(says), "{found}: {text}");
     };
-    fails(&cluster, "1.backup", &[], 3, "exists already");
+    fails(&cluster, "1.backup", &[], 3, "already exists");
 
     cluster.start(1);
     lose_machine(&mut cluster, 1);
     let whole = fs::read(path(&cluster, "1.backup")).unwrap();
     fs::write(path(&cluster, "cut.backup"), &whole[..whole.len() - 1]).unwrap();
     fails(&cluster, "cut.backup", &[], 2, "truncated or damaged");
-    fails(&cluster, "backup-passphrase", &[], 2, "not a file of `cosigner backup`");
-    fails(&cluster, "1.backup", &["--state-height", "5"], 2, "give no height");
+    fails(&cluster, "backup-passphrase", &[], 2, "not created by `cosigner backup`");
+    fails(&cluster, "1.backup", &["--state-height", "5"], 2, "Omit --state-height");
     secret::write(path(&cluster, "backup-passphrase"), "another passphrase");
     fails(&cluster, "1.backup", &[], 2, "wrong passphrase");
     assert!(!cluster.home(1).exists());
@@ -164,7 +164,7 @@ fn shares_that_do_not_match_the_member_list_are_not_backed_up() {
 
     let out = path(&cluster, "second.backup");
     let (code, text) = run(&old, &["backup", "--out", &out, "--passphrase-file", &passphrase], "");
-    assert!(code != 0 && text.contains("from before its shares were renewed"), "{text}");
+    assert!(code != 0 && text.contains("predates a reshare"), "{text}");
     assert!(!fs::exists(out).unwrap());
 }
 
@@ -178,7 +178,10 @@ fn encrypted_keys_stay_encrypted_in_a_backup_and_sign_after_a_restore() {
         text.replace("[node]\n", &format!("[node]\nkeys_secret = \"file:{keys_secret}\"\n"))
     });
     told(cluster.home(2), &["keys", "encrypt"], "");
-    assert!(backup(&cluster, 2, "2.backup").contains("Not in the backup: the secret of keys/"));
+    assert!(
+        backup(&cluster, 2, "2.backup")
+            .contains("Not in the backup: the secret that encrypts keys/")
+    );
 
     cluster.start(2);
     lose_machine(&mut cluster, 2);
@@ -192,7 +195,7 @@ fn encrypted_keys_stay_encrypted_in_a_backup_and_sign_after_a_restore() {
 #[test]
 fn a_standalone_signer_is_restored_with_its_key_file_and_only_with_a_height() {
     let (mut cluster, mut node) = started(Shape::file(1));
-    assert!(backup(&cluster, 1, "outside.backup").contains("which is outside the home"));
+    assert!(backup(&cluster, 1, "outside.backup").contains("(outside the home directory)"));
 
     // Now with the key file in the home.
     let mut outside = PathBuf::new();

@@ -104,7 +104,7 @@ fn files_from_before_a_member_joined_say_what_to_do() {
 
     let said = put_back_stopped(&cluster, &before, JOINED, &["keys", "cluster.toml"]);
     starts_and_says(&mut cluster, ONE, &said);
-    assert!(cluster.log(ONE).contains("on member 1 run `cosigner member add`"));
+    assert!(cluster.log(ONE).contains("on cosigner 1, run `cosigner member add`"));
     told(cluster.home(ONE), &["member", "add", &line], "");
     wait_linked(&cluster, ONE, new);
 }
@@ -172,11 +172,11 @@ fn any_other_two_files_do_what_each_does_alone() {
         cluster.terminate(ONE);
         copy(&before, cluster.home(ONE), &pair);
         if pair.contains(&"cluster.toml") {
-            assert!(refused(&mut cluster).contains("is for members"));
+            assert!(refused(&mut cluster).contains("is for cosigners"));
             copy(cluster.home(2), cluster.home(ONE), &["cluster.toml"]);
         }
         if pair.contains(&"keys") {
-            assert!(refused(&mut cluster).contains("is for members"));
+            assert!(refused(&mut cluster).contains("is for cosigners"));
             copy(&before, cluster.home(ONE), &["cluster.toml"]);
             told(cluster.home(ONE), &["member", "add", &line], "");
         }

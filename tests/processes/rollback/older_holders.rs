@@ -18,7 +18,7 @@ fn asks_the_others(cluster: &mut Cluster, id: usize, copy: &std::path::Path) {
     disk::copy(copy, cluster.home(id));
     cluster.start(id);
     let why = crate::support::wait::some(TIMEOUT, || cluster.log(id), || cluster.fenced(id));
-    assert!(why.contains("member"), "{why}");
+    assert!(why.contains("waiting for cosigner"), "{why}");
 }
 
 /// It holds a share, and does not serve the chain before its next start.
@@ -51,7 +51,7 @@ fn of_a_member_whose_change_of_holders_broke_off() {
     let mut running = last.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
     let said = BufReader::new(running.stderr.take().unwrap()).lines();
     for line in said.map_while(Result::ok) {
-        if line.contains("are in force") {
+        if line.contains("the new shares are active") {
             cluster.kill(2);
         }
     }
@@ -101,9 +101,13 @@ fn the_watermark_of_another_member_proves_nothing() {
     let mut export = command();
     export.env("XDG_RUNTIME_DIR", cluster.memory(1)).args(["state", "export", "--home"]);
     let said = String::from_utf8(export.arg(cluster.home(1)).output().unwrap().stderr).unwrap();
-    assert!(said.contains("nothing proves that this disk is current"), "{said}");
+    assert!(said.contains("this disk is unverified"), "{said}");
     let copy = cluster.directory().join("home");
     disk::copy(cluster.home(1), &copy);
     asks_the_others(&mut cluster, 1, &copy);
-    assert!(cluster.log(1).contains("was written by another process"), "{}", cluster.log(1));
+    assert!(
+        cluster.log(1).contains("was not written by this cosigner's previous process"),
+        "{}",
+        cluster.log(1)
+    );
 }

@@ -96,7 +96,7 @@ fn a_restart_on_a_machine_that_stayed_up_asks_nobody() {
     scene.cluster.cont(2);
     scene.signs(1, 4..=5);
     let log = scene.cluster.log(1);
-    assert!(!log.contains("signs nothing until"), "a restart has asked");
+    assert!(!log.contains("to answer before signing"), "a restart has asked");
 }
 
 fn a_rebooted_member_is_proven_by_both_others(shape: Shape) {
@@ -113,7 +113,9 @@ fn a_rebooted_member_is_proven_by_both_others(shape: Shape) {
     let took = start.elapsed();
     println!("from start to proven after a reboot: {took:?}");
     assert!(took < FENCE_AT_MOST, "{took:?}");
-    assert!(scene.cluster.log(1).contains("signs nothing until members 2 and 3 have answered"));
+    assert!(
+        scene.cluster.log(1).contains("waiting for cosigners 2 and 3 to answer before signing")
+    );
     assert!(disk::watermark(scene.cluster.home(1)) >= before, "a watermark went down");
     scene.cluster.wait_all_linked();
     scene.signs(1, 4..=5);
@@ -146,9 +148,12 @@ fn blocked() -> Scene {
 fn a_rebooted_member_waits_for_the_one_that_is_away_and_names_it() {
     let mut scene = blocked();
     let line = scene.cluster.fenced(1).unwrap();
-    assert_eq!(line, "state_fenced: 1 of 2 answers, waiting for member 3; start what is down");
+    assert_eq!(
+        line,
+        "state_fenced: 1 of 2 responses received, waiting for cosigner 3; start any cosigner that is offline"
+    );
     // So does the one whose disk is current, and in its log somebody is called.
-    let why = "member 1 is up but may not sign until member 3 answers; member 3 is down";
+    let why = "cosigner 1 is up but may not sign until cosigner 3 answers; cosigner 3 is down";
     let says = || scene.cluster.get(2, "/readyz").is_some_and(|answer| answer.body.contains(why));
     wait::until(TIMEOUT, || format!("member 2 to say that {why}"), says);
     let calls = || {
@@ -173,7 +178,12 @@ fn a_rebooted_member_whose_disk_is_trusted_signs_without_the_one_that_is_away() 
     scene.cluster.start(1);
     scene.cluster.wait_ready(1);
     scene.signs(1, 4..=6);
-    assert!(scene.cluster.log(1).contains("trusted because `cosigner state trust-disk` was run"));
+    assert!(
+        scene
+            .cluster
+            .log(1)
+            .contains("trusting this disk because `cosigner state trust-disk` was run")
+    );
     // In this boot it needs no more of that; in the next one it was for one start only.
     scene.cluster.restart(1);
     scene.cluster.wait_ready(1);
@@ -253,7 +263,7 @@ fn a_watermark_made_by_hand_is_asked_for_also_where_the_disk_is_never_restored()
     cosigner(&["state", "init", "--home", &home, "--never-signed"]).done();
     scene.cluster.start(1);
     scene.cluster.wait_fenced_for(1, &[3]);
-    assert!(scene.cluster.log(1).contains("disk_is_never_restored does not count"));
+    assert!(scene.cluster.log(1).contains("ignoring disk_is_never_restored"));
     scene.no_double_sign(&scene.cluster.logs());
 }
 
@@ -269,7 +279,7 @@ fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
 
     let home = scene.cluster.home(1).to_str().unwrap().to_owned();
     let export = cosigner(&["state", "export", "--home", &home]);
-    export.refused(3, &["gone back in time"]);
+    export.refused(3, &["this disk was rolled back"]);
 
     let settings = scene.cluster.home(1).join("cosigner.toml");
     let text = fs::read_to_string(&settings).unwrap();
@@ -280,8 +290,11 @@ fn a_rollback_that_a_command_has_found_overrides_disk_is_never_restored() {
     scene.cluster.start(1);
     scene.cluster.wait_fenced_for(1, &[3]);
     let log = scene.cluster.log(1);
-    assert!(log.contains("disk_is_never_restored does not count"), "{log}");
-    assert!(log.contains("found to be rolled back") && !log.contains("does not wait"), "{log}");
+    assert!(log.contains("ignoring disk_is_never_restored"), "{log}");
+    assert!(
+        log.contains("found to be rolled back") && !log.contains("does not depend on an answer"),
+        "{log}"
+    );
 }
 
 #[test]
@@ -327,7 +340,7 @@ fn with_five_members_a_reboot_needs_three_of_the_others() {
     scene.cluster.start(1);
     scene.cluster.wait_fenced_for(1, &[4, 5]);
     let line = scene.cluster.fenced(1).unwrap();
-    assert!(line.contains("2 of 3 answers"), "{line}");
+    assert!(line.contains("2 of 3 responses"), "{line}");
     scene.cluster.start(5);
     scene.cluster.wait_all_ready();
     scene.signs(1, 5..=6);
@@ -401,7 +414,7 @@ fn a_disk_put_back_behind_a_start_that_only_answered_asks_again() {
         disk::put_back(&scene.cluster, 1, state);
         scene.cluster.start(1);
         let waits = scene.cluster.fenced(1).expect("nothing proves this disk");
-        assert!(waits.contains("member 2"), "{waits}");
+        assert!(waits.contains("cosigner 2"), "{waits}");
         scene.cluster.kill(1);
     }
     scene.cluster.start(1);
@@ -434,7 +447,7 @@ fn a_disk_put_back_to_before_a_start_with_another_witness_asks_again() {
     scene.cluster.kill(2);
     scene.cluster.start(1);
     let waits = scene.cluster.fenced(1).expect("no witness proves this disk");
-    assert!(waits.contains("member 2"), "{waits}");
+    assert!(waits.contains("cosigner 2"), "{waits}");
 }
 
 /// Changes each of these settings of a home.
@@ -487,7 +500,7 @@ fn of_a_home_and_its_copy_one_goes_on(shape: Shape) {
     }
     let status = scene.cluster.wait_ended(1);
     assert_eq!(status.code(), Some(3), "{status}");
-    assert!(scene.cluster.log(1).contains("another process of this member has begun"));
+    assert!(scene.cluster.log(1).contains("another process of this cosigner has started"));
     wait::until(
         TIMEOUT,
         || "the copy to be proven".into(),
@@ -534,11 +547,11 @@ fn a_copy_on_the_same_machine_is_refused_and_stops_nobody() {
     let status = clone.wait(TIMEOUT);
     let said = fs::read_to_string(scene.cluster.directory().join("clone.log")).unwrap();
     assert_eq!(status.code(), Some(3), "{said}");
-    assert!(said.contains("another process of this cosigner runs on this machine"), "{said}");
+    assert!(said.contains("another cosigner process is already running on this machine"), "{said}");
     // The operator's word does not help a copy either.
     let home = scene.cluster.directory().join("clone").display().to_string();
     let refused = cosigner_told("trust\n", &["state", "trust-disk", "--home", &home]);
-    refused.refused(3, &["another process of this cosigner runs on this machine"]);
+    refused.refused(3, &["another cosigner process is already running on this machine"]);
     scene.signs(1, 4..=6);
     scene.cluster.assert_running();
 }
@@ -553,7 +566,7 @@ fn a_command_does_not_write_to_a_copy_while_the_original_is_running() {
 
     for command in ["raise", "ceiling"] {
         cosigner(&["state", command, "--home", copy.to_str().unwrap(), "--height", "100"])
-            .refused(3, &["another process of this cosigner runs on this machine"]);
+            .refused(3, &["another cosigner process is already running on this machine"]);
     }
     assert_eq!(fs::read(disk::watermark_file(&copy)).unwrap(), before);
     scene.signs(1, 4..=5);
@@ -572,7 +585,7 @@ fn what_was_trusted_before_a_reboot_is_trusted_no_more() {
     change_state(&scene, 1, |batch| put_trusted(batch, BootId([7; 16])));
     scene.cluster.start(1);
     scene.cluster.wait_fenced_for(1, &[3]);
-    assert!(scene.cluster.log(1).contains("was run before this machine was rebooted"));
+    assert!(scene.cluster.log(1).contains("the machine has rebooted since it was run"));
 }
 
 #[test]
@@ -587,7 +600,7 @@ fn a_copy_that_reaches_nobody_signs_nothing() {
     scene.signs(1, 1..=3);
     let mut clone = start_clone(&mut scene, 3, false);
     let log = scene.cluster.directory().join("clone.log");
-    let waits = || fs::read_to_string(&log).unwrap().contains("signs nothing until");
+    let waits = || fs::read_to_string(&log).unwrap().contains("to answer before signing");
     wait::until(TIMEOUT, || "the copy to ask".into(), waits);
     scene.signs(1, 4..=8);
     scene.signs(3, 9..=9);

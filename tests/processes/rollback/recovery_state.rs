@@ -102,7 +102,7 @@ fn a_member_rejoins(shape: Shape) {
     let (mut cluster, mut asker) = started(shape);
     sign(&mut asker, 1..=5);
     let said = refused(&cluster, 3, &["state", "rejoin"]);
-    assert!(said.contains("there is a state already"), "{said}");
+    assert!(said.contains("the state already exists"), "{said}");
     cluster.kill(3);
     cluster.reboot(3);
     fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
@@ -110,7 +110,7 @@ fn a_member_rejoins(shape: Shape) {
     assert!(said.contains("cosigner state rejoin"), "{said}");
     // A word that is not the one that is asked for changes nothing.
     let said = refused(&cluster, 3, &["state", "rejoin"]);
-    assert!(said.contains("nothing was changed"), "{said}");
+    assert!(said.contains("Nothing was changed"), "{said}");
     assert!(!cluster.home(3).join("state").exists());
     typed(cluster.home(3), "rejoin", "rejoin");
     comes_back(cluster, asker);
@@ -159,7 +159,7 @@ fn the_leader_says_how_a_member_with_a_state_from_before_its_rejoin_gets_ready()
     disk::put_back(&cluster, 3, &before);
     cluster.start(3);
     let is_said =
-        || [1, 2].iter().any(|id| cluster.log(*id).contains("`cosigner state rejoin` there again"));
+        || [1, 2].iter().any(|id| cluster.log(*id).contains("`cosigner state rejoin` on it again"));
     wait::until(TIMEOUT, || cluster.log(1), is_said);
     rejoin(&mut cluster);
     comes_back(cluster, asker);
@@ -208,7 +208,7 @@ fn what_is_lost_or_cannot_be_read_is_not_trusted() {
     fs::remove_dir_all(cluster.home(3).join("state")).unwrap();
     typed(cluster.home(3), "rejoin", "rejoin");
     let said = refused(&cluster, 3, &["state", "trust-disk"]);
-    assert!(said.contains("nothing in it to trust"), "{said}");
+    assert!(said.contains("there is nothing to trust"), "{said}");
     comes_back(cluster, asker);
 }
 
@@ -217,7 +217,7 @@ fn a_node_alone_does_not_rejoin() {
     let cluster = Cluster::new(Shape::file(1));
     fs::remove_dir_all(cluster.home(1).join("state")).unwrap();
     let said = refused(&cluster, 1, &["state", "rejoin"]);
-    assert!(said.contains("signs alone") && said.contains("--state-height"), "{said}");
+    assert!(said.contains("standalone signer") && said.contains("--state-height"), "{said}");
     assert!(!cluster.home(1).join("state").exists());
     let said = refused(&cluster, 1, &["start"]);
     assert!(said.contains("--state-height"), "{said}");

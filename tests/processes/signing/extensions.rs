@@ -58,7 +58,7 @@ fn a_megabyte_is_signed_by_two_of_three_from_the_leader_and_from_a_follower() {
     signed(&mut askers[leader - 1], &ask);
     let long = precommit(5, &vec![0; MEGABYTE + 1], None);
     let refused = askers[follower - 1].ask(&long, TIMEOUT);
-    assert!(matches!(&refused, Ending::Refused(why) if why.contains("at most 1048576")));
+    assert!(matches!(&refused, Ending::Refused(why) if why.contains("the limit is 1048576")));
     // Where the settings do not say v2, nothing raw is signed.
     let refused = askers[follower - 1].ask(&precommit(5, b"", Some(b"raw")), TIMEOUT);
     let named = |why: &str| why.contains("non_rp_extensions = true");

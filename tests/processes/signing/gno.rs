@@ -72,7 +72,7 @@ fn its_key_and_state_files_are_read_and_its_address_is_printed() {
     );
     let init = ["init", "--backend", "file", "--path", &path("mixed.json"), "--never-signed"];
     let (code, said) = run(&directory.path().join("other"), &[&init[..], &chain].concat(), "");
-    assert!(code == 2 && said.contains("is not that of its key"), "{said}");
+    assert!(code == 2 && said.contains("does not match the key's address"), "{said}");
 }
 
 #[test]
@@ -114,7 +114,7 @@ fn all_members_show_one_key_on_tcp_unless_they_have_no_identity() {
     let other = r#"{"priv_key":{"type":"tendermint/PrivKeySecp256k1","value":"AQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQEBAQE="}}"#;
     fs::write(cluster.home(2).join("identity.json"), other).unwrap();
     let (code, said) = run(cluster.home(2), &["peer-id", "--format", "hex"], "");
-    assert!(code == 2 && said.contains("each connection there has a new key"), "{said}");
+    assert!(code == 2 && said.contains("each tcp:// connection uses a new key"), "{said}");
 }
 
 /// A real `gnoland` with one validator, on loopback.

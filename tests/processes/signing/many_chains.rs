@@ -275,7 +275,7 @@ fn a_ceiling_a_jump_a_missing_chain_and_a_flood_of_conflicts_leave_another_chain
     cluster.assert_running();
     // Once for each link at the most, not once for each request.
     for log in cluster.logs() {
-        let said = log.matches("does not serve this chain; the others sign").count();
+        let said = log.matches("is not serving this chain; the others are signing").count();
         assert!(said <= 12, "said {said} times");
     }
 }
@@ -379,7 +379,7 @@ fn a_chain_is_added_member_by_member_while_another_one_signs() {
         cluster.start(id);
         cluster.wait_ready(id);
         // The others may know of a ceiling, or of another signer.
-        assert!(cluster.log(id).contains("signs nothing until members"), "{}", cluster.log(id));
+        assert!(cluster.log(id).contains(": waiting for cosigners"), "{}", cluster.log(id));
         // With two of three it signs.
         if before > 0 {
             sign(&mut added, i64::try_from(id).unwrap());

@@ -222,7 +222,7 @@ fn changing_the_vote_encoding_permits_no_second_block_and_a_wrong_one_is_reporte
             if to == "standard" {
                 assert!(matches!(next, Ending::Invalid(_)), "{next:?}");
                 let finding = found(&cluster, 1, "validator_mismatch");
-                assert!(finding.contains("set vote_encoding = \"no_timestamp\""), "{finding}");
+                assert!(finding.contains("Set vote_encoding = \"no_timestamp\""), "{finding}");
             } else {
                 assert!(matches!(next, Ending::Signed(_)), "{next:?}");
                 cluster.wait_all_ready();
@@ -307,7 +307,7 @@ fn the_limits_of_a_network_are_printed_at_set_up() {
     for (chain, limit) in [
         ("union-1", "BN254"),
         ("story-1", "fees"),
-        ("bbn-1", "register before you move the key"),
+        ("bbn-1", "register before you migrate the key"),
         (BERACHAIN, "must stay on the node"),
     ] {
         Ceremony::new().split_with("--chain-id", chain).refused(0, &[limit]);
@@ -327,7 +327,9 @@ fn set_up_does_not_advise_removing_a_key_file_that_the_node_needs() {
         let report = report.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(report.contains("Leave the key file on the node"), "{report}");
         assert!(report.contains("storyvalcons1"), "{report}");
-        assert!(!report.contains("remove it from") && !report.contains("Take the key file away"));
+        for advice in ["Delete it from", "Delete the file from", "Remove the key file from"] {
+            assert!(!report.contains(advice), "{report}");
+        }
     }
 }
 

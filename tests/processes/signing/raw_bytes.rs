@@ -186,9 +186,9 @@ fn assert_refuses_everything_else(asker: &mut Asker) {
     let response = ask(asker, celestia(SECRET, ""));
     assert_eq!(refusal(&response), "error signing bytes: uniqueID cannot be empty");
     let other = SignBytesRequest { value: b"another-chain".to_vec(), ..celestia(SECRET, "job") };
-    assert!(refusal(&ask(asker, other)).contains("this signer is set up for chain"));
+    assert!(refusal(&ask(asker, other)).contains("this signer is configured for chain"));
     let garbled = SignBytesRequest { unique_id: vec![0xff], ..celestia(SECRET, "job") };
-    assert_eq!(refusal(&ask(asker, garbled)), "error signing bytes: the unique id is not UTF-8");
+    assert_eq!(refusal(&ask(asker, garbled)), "error signing bytes: the unique ID is not UTF-8");
 }
 
 #[test]
@@ -233,7 +233,7 @@ fn raw_bytes_are_off_unless_a_chain_turns_them_on_and_the_connection_stays() {
         let cluster = started(shape.validator(1, asker.address()), &mut [&mut asker]);
         for request in [plain(SECRET), celestia(SECRET, "job")] {
             let response = ask(&mut asker, request);
-            let expected = "error signing bytes: raw bytes are not signed: they could be those of a \
+            let expected = "error signing bytes: raw bytes are not signed, because they could encode a \
                             conflicting vote (raw_bytes = \"off\" for this chain)";
             assert_eq!(refusal(&response), expected);
         }

@@ -22,7 +22,7 @@ const WORDS: [(&str, &str); 9] = [
     ("precommit-conflict", "conflicting data"),
     ("restart-conflict", "conflicting data"),
     ("repeat", "the same signature"),
-    ("public-key", "every version"),
+    ("public-key", "all CometBFT versions"),
 ];
 
 /// `cosigner conformance` finds nothing, and raw bytes are on.

@@ -247,7 +247,7 @@ async fn refuses_another_chain_and_signs_nothing_for_it() {
     let request = proto::PubKeyRequest { chain_id: "another-chain".to_owned() };
     let reply = node.exchange(Sum::PubKeyRequest(request)).await.unwrap();
     let Some(Sum::PubKeyResponse(reply)) = reply else { panic!("{reply:?}") };
-    let why = format!("this signer is set up for chain {CHAIN}, not \"another-chain\"");
+    let why = format!("this signer is configured for chain {CHAIN}, not \"another-chain\"");
     assert_eq!(reply.error.unwrap().description, format!("unable to provide pubkey: {why}"));
     assert_eq!(reply.pub_key_bytes, Vec::<u8>::new());
     assert_eq!(refusal(node.ask(&prevote(5), None).await), format!("error signing vote: {why}"));
@@ -545,10 +545,10 @@ async fn the_node_stops_at_a_wrong_signature_and_at_another_key() {
         run.abort();
     }
     let expected = [
-        "wrong signature of the proposal at 1/0",
-        "wrong signature of the prevote at 1/0",
-        "wrong signature of the precommit at 1/0",
-        "wrong signature of the vote extension at 1/0",
+        "invalid signature for the proposal at 1/0",
+        "invalid signature for the prevote at 1/0",
+        "invalid signature for the precommit at 1/0",
+        "invalid signature for the vote extension at 1/0",
     ];
     assert_eq!(verdicts, expected);
 

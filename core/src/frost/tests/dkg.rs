@@ -193,7 +193,10 @@ fn whoever_deals_something_else_is_named() {
     assert_eq!(named(&fresh, None, copied).unwrap_err(), invalid(2, DkgFault::Proof));
     let refused = named(&moved, Some(&first), copied).unwrap_err();
     assert_eq!(refused, invalid(2, DkgFault::NotItsShare));
-    assert_eq!(refused.to_string(), "member 2 has not dealt its own share of the key");
+    assert_eq!(
+        refused.to_string(),
+        "cosigner 2 contributed something other than its own share of the key"
+    );
     // For another threshold.
     let higher = |dealings: &mut Dealings| {
         dealings.insert(id(2), deal_all(&new_key(3, 3), None).0.remove(&id(2)).unwrap());

@@ -111,7 +111,8 @@ fn refuses_a_vote_also_with_foreign_fields_and_long_numbers() {
 #[test]
 fn refuses_a_vote_whose_known_fields_have_other_types() {
     // The height as a varint: a decoder may take it for a field that it does not know.
-    let other = Err(RawRefused::Consensus("length-delimited protobuf message, as votes are"));
+    let other =
+        Err(RawRefused::Consensus("length-delimited protobuf message (the format of a vote)"));
     assert_eq!(plain(&[4, 8, 1, 0x10, 5]), other);
     // A group within a group that is never closed, and a field without a number.
     assert_eq!(plain(&[5, 8, 1, 0x7b, 0x7b, 0x7b]), other);

@@ -271,9 +271,9 @@ fn refuses_raw_bytes_for_no_chain_and_under_a_name_that_is_no_text() {
     };
     assert_eq!(
         reason("4a0a0a016112021234 1a01ff".replace(' ', "").as_str()),
-        "the unique id is not UTF-8"
+        "the unique ID is not UTF-8"
     );
-    assert_eq!(reason("4a080a02ff611202ffff"), "the chain id is not UTF-8");
+    assert_eq!(reason("4a080a02ff611202ffff"), "the chain ID is not UTF-8");
     assert!(parse(&bytes(&["4a041202ffff"])).unwrap_err().reply().is_some());
 }
 

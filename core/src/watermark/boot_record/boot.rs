@@ -21,7 +21,7 @@ impl BootId {
     pub fn present() -> io::Result<Self> {
         let text = fs::read_to_string(BOOT_ID)?;
         Self::parse(&text).ok_or_else(|| {
-            io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID} says {text:?}"))
+            io::Error::new(io::ErrorKind::InvalidData, format!("{BOOT_ID} contains {text:?}"))
         })
     }
 

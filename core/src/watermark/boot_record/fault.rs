@@ -10,10 +10,10 @@ use super::{BootId, Tag};
 pub enum Unproven {
     /// There is no valid boot record: after a first start, in a new container, or after an
     /// interrupted start.
-    #[error("there is no witness, or none that is whole")]
+    #[error("the boot record is missing or incomplete")]
     NoWitness,
     /// The boot record is of an earlier boot.
-    #[error("its witness is of another boot, {witness}; the present one is {present}")]
+    #[error("the boot record is from boot {witness}, but the current boot is {present}")]
     OtherBoot {
         /// The boot in the boot record.
         witness: BootId,
@@ -22,7 +22,8 @@ pub enum Unproven {
     },
     /// Another copy of this disk was started since, or this disk was put back.
     #[error(
-        "its witness is of start {witness}, the disk of start {disk}: it may be a copy, or was put back"
+        "the boot record is from start {witness}, but the disk is from start {disk}, so the disk \
+         may be a copy or may have been rolled back"
     )]
     OtherTag {
         /// The tag in the boot record.
@@ -31,7 +32,7 @@ pub enum Unproven {
         disk: Tag,
     },
     /// A file is older than the boot record says.
-    #[error("{name} is at write {disk}, and has been at {witness}: it was put back")]
+    #[error("{name} was rolled back from write {witness} to write {disk}")]
     Lower {
         /// The file.
         name: String,
@@ -41,7 +42,7 @@ pub enum Unproven {
         disk: u64,
     },
     /// A recorded file is missing or cannot be read.
-    #[error("{name} cannot be read, and was at write {witness} in this boot")]
+    #[error("{name} cannot be read, but had reached write {witness} during this boot")]
     Gone {
         /// The file.
         name: String,
@@ -55,8 +56,9 @@ pub enum Unproven {
 pub enum BootRecordError {
     /// The directory is not in memory. A boot record on a disk could be put back together with it.
     #[error(
-        "{} is not in memory (its file system is of type {found:#x}, not tmpfs); \
-         the witness belongs below /run, in a container below the host's /run", path.display()
+        "{} is not in memory (its file system type is {found:#x}, not tmpfs). Keep the boot record \
+         under /run. In a container, use the host's /run",
+        path.display()
     )]
     NotInMemory {
         /// The directory, or the file.
@@ -65,7 +67,11 @@ pub enum BootRecordError {
         found: u32,
     },
     /// Other users have too many rights.
-    #[error("the mode of {} is {mode:04o}, others than its owner could use it; run `chmod {allowed:o} {}`", path.display(), path.display())]
+    #[error(
+        "the permissions of {} are {mode:04o}, which gives other users access. Run \
+         `chmod {allowed:o} {}`",
+        path.display(), path.display()
+    )]
     Mode {
         /// The directory, or the file.
         path: PathBuf,
@@ -76,34 +82,38 @@ pub enum BootRecordError {
     },
     /// The path leads to a directory or device, a file with several names, or one that was removed
     /// meanwhile.
-    #[error("{} is not a plain file with this name alone; remove it and start again", path.display())]
+    #[error(
+        "{} is not a regular file with exactly one hard link. Remove it and restart",
+        path.display()
+    )]
     NotPlain {
         /// The file.
         path: PathBuf,
     },
     /// Another process of the same member runs on this machine.
     #[error(
-        "another cosigner of this member runs on this machine and uses {}; \
-         two of them would sign twice, stop one for good", path.display()
+        "another cosigner of this member runs on this machine and is using {}. Two processes with \
+         the same member ID could double sign. Stop and disable one of them",
+        path.display()
     )]
     InUse {
         /// The file.
         path: PathBuf,
     },
     /// The system does not provide its boot id.
-    #[error("cannot tell this boot from another: {source}")]
+    #[error("cannot read the system's boot ID: {source}")]
     NoBootId {
         /// The system's error.
         source: io::Error,
     },
     /// No watermark file can have this name.
-    #[error("{name:?} has no place in a witness")]
+    #[error("the file name {name:?} cannot be stored in a boot record")]
     Name {
         /// The name.
         name: String,
     },
     /// There are more files than a boot record can hold.
-    #[error("{found} files have no place in a witness, at most {most} have")]
+    #[error("a boot record can track at most {most} files, not {found}")]
     TooMany {
         /// The number of files.
         found: usize,
@@ -111,7 +121,11 @@ pub enum BootRecordError {
         most: u16,
     },
     /// The boot record cannot be invalidated, so it still proves an older state of the disk.
-    #[error("{} proves an earlier state of this disk and cannot be changed: {source}; remove it and start again", path.display())]
+    #[error(
+        "the boot record {} describes an earlier state of this disk and cannot be updated: \
+         {source}. Remove it and restart",
+        path.display()
+    )]
     StillProves {
         /// The file.
         path: PathBuf,

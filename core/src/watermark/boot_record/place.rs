@@ -72,13 +72,13 @@ pub(super) fn open_in(
     options.custom_flags(OFlags::NOFOLLOW.bits().cast_signed());
     let file = LockFile::from(options.open(path).map_err(BootRecordError::io(path, "open"))?);
     check_in_memory(path, &file)?;
-    give_to_owner_of(dir, &file).map_err(BootRecordError::io(path, "give away"))?;
+    give_to_owner_of(dir, &file).map_err(BootRecordError::io(path, "change the owner of"))?;
     lock(&file, sharing).map_err(|error| match error {
         TryLockError::WouldBlock => BootRecordError::InUse { path: path.to_owned() },
         TryLockError::Error(source) => BootRecordError::io(path, "lock")(source),
     })?;
     // Check under the lock: the file could have been removed since it was opened.
-    let metadata = file.metadata().map_err(BootRecordError::io(path, "look at"))?;
+    let metadata = file.metadata().map_err(BootRecordError::io(path, "inspect"))?;
     if !metadata.is_file() || metadata.nlink() != 1 {
         return Err(BootRecordError::NotPlain { path: path.to_owned() });
     }
@@ -145,7 +145,7 @@ fn check_directory(dir: &Path) -> Result<(), BootRecordError> {
     }
     let opened = File::open(dir).map_err(BootRecordError::io(dir, "open"))?;
     check_in_memory(dir, &opened)?;
-    let metadata = opened.metadata().map_err(BootRecordError::io(dir, "look at"))?;
+    let metadata = opened.metadata().map_err(BootRecordError::io(dir, "inspect"))?;
     check_mode(dir, &metadata, 0o755)
 }
 
@@ -159,7 +159,7 @@ fn check_mode(path: &Path, metadata: &Metadata, allowed: u32) -> Result<(), Boot
 
 fn check_in_memory(path: &Path, file: &File) -> Result<(), BootRecordError> {
     let StatFs { f_type, .. } =
-        fstatfs(file).map_err(|error| BootRecordError::io(path, "look at")(error.into()))?;
+        fstatfs(file).map_err(|error| BootRecordError::io(path, "inspect")(error.into()))?;
     // The type of this field differs between machines, but its values have 32 bits on all.
     let found = f_type as u32;
     if IN_MEMORY.contains(&found) {

@@ -271,7 +271,7 @@ impl Repair {
             .iter()
             .fold(record.clone(), |record, stored| record.keeping_limits_of(&stored.record));
         // Never overwrite another file that has taken its place.
-        if !self.disk.is_in_place().map_err(Fault::io("look at"))? {
+        if !self.disk.is_in_place().map_err(Fault::io("inspect"))? {
             return Err(Fault::Moved);
         }
         create::replace(&self.path, &self.readable, after, &self.chain, &self.key, &record)

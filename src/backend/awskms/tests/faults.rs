@@ -8,7 +8,7 @@ const ERRORS: [(u16, &str, &str, &str); 15] = [
     (429, "TooManyRequestsException", "throttled", "quota"),
     (429, "SomethingNew", "throttled", "quota"),
     (400, "LimitExceededException", "throttled", "quota"),
-    (400, "ExpiredTokenException", "credentials", "sign on again"),
+    (400, "ExpiredTokenException", "credentials", "Sign in to AWS again"),
     (400, "UnrecognizedClientException", "credentials", "access key"),
     (400, "InvalidSignatureException", "credentials", "secret key"),
     (400, "AccessDeniedException", "credentials", "kms:Sign"),
@@ -16,7 +16,7 @@ const ERRORS: [(u16, &str, &str, &str); 15] = [
     (400, "DisabledException", "failed", "enable-key"),
     (400, "KMSInvalidStateException", "failed", "pending deletion"),
     (400, "InvalidKeyUsageException", "unfit", "SIGN_VERIFY"),
-    (500, "KMSInternalException", "unreachable", "side of KMS"),
+    (500, "KMSInternalException", "unreachable", "KMS had a server error"),
     (503, "ServiceUnavailable", "unreachable", "HTTP 503"),
     (400, "ValidationException", "failed", "ValidationException"),
 ];
@@ -242,7 +242,7 @@ fn an_endpoint_where_aws_is_to_choose_one_is_a_mistake_in_the_settings() {
         let setup = Setup { load, ..setup(&kms, kms_fault::ARN) };
         let fault = AwsKms::connect_with(setup, None).err().unwrap();
         assert_eq!(fault.word(), "failed");
-        for word in ["mistake in the settings", "AWS_USE_FIPS_ENDPOINT", "`endpoint`"] {
+        for word in ["conflicting settings", "AWS_USE_FIPS_ENDPOINT", "`endpoint`"] {
             assert!(fault.to_string().contains(word), "no {word}: {fault}");
         }
         assert_readable(&fault);

@@ -63,7 +63,7 @@ fn another_key_than_was_named_is_refused() {
     let (found, _) = learned(Some(7), 7, Some(wrong));
     let Failure { exit, message: text } = found.unwrap_err();
     assert_eq!(exit, Exit::Refused);
-    assert!(!text.contains("give --public-key"), "{text}");
+    assert!(!text.contains("pass --public-key"), "{text}");
 }
 
 #[test]
@@ -71,10 +71,10 @@ fn a_key_that_cannot_be_reached_is_refused_unless_its_public_key_is_given() {
     let away = || Some(KeyFault::NoAnswer { waited: Duration::from_secs(1) });
     let (found, _) = learned(None, 7, away());
     let text = found.unwrap_err().message;
-    assert!(text.contains("has not answered") && text.contains("give --public-key"), "{text}");
+    assert!(text.contains("has not responded") && text.contains("pass --public-key"), "{text}");
     let (found, warnings) = learned(Some(7), 7, away());
     assert_eq!(found.unwrap(), public(7));
-    assert!(warnings[0].contains("has not answered"), "{warnings:?}");
+    assert!(warnings[0].contains("has not responded"), "{warnings:?}");
 }
 
 #[test]

@@ -272,7 +272,7 @@ async fn whatever_listens_there_learns_nothing_but_an_ephemeral_key() {
         (b"HTTP/1.1 400 Bad Request\r\n\r\n", "too long"),
         (&secret_connection, "too long"),
         (&long, "too long"),
-        (&junk, "not sealed"),
+        (&junk, "failed authentication"),
     ] {
         let (refused, sent) = said_to_stream(bytes).await;
         assert!(refused.to_string().contains(name), "{name}: {refused}");

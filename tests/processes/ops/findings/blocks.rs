@@ -55,7 +55,7 @@ fn votes_that_were_signed_in_time_and_are_in_no_block_are_missed_everywhere() {
     wait_compared(&day, 8);
     for id in day.cluster.ids() {
         let says = || found(&day.cluster, id, "votes_missed");
-        wait::until(TIMEOUT, says, || says().contains("3 of the last 9 votes missed"));
+        wait::until(TIMEOUT, says, || says().contains("3 of the last 9 votes were missed"));
         let explained = day.run(id, &says(), "explain", 0);
         assert!(explained.contains("7: absent\nnot in the block"), "{explained}");
     }
@@ -78,9 +78,7 @@ fn votes_that_were_signed_in_time_and_are_in_no_block_are_missed_everywhere() {
     day.cluster.start(3);
     wait_compared(&day, 10);
     let listed = said(&day.cluster, 3, &["explain", "--missed"]);
-    for line in
-        ["3 to 4  ", "\n7  ", "\n10  ", "compared with the blocks: 1 to 10", "no block: 5\n"]
-    {
+    for line in ["3 to 4  ", "\n7  ", "\n10  ", "compared with blocks: 1 to 10", "nil votes: 5\n"] {
         assert!(listed.contains(line), "{line}: {listed}");
     }
 }

@@ -22,7 +22,7 @@ fn a_clock_that_is_off_is_named_until_it_is_set() {
     day.is_well();
     clocks.set(3, 30);
     let finding = found(&day.cluster, 1, "clock_differs");
-    assert!(finding.contains("the clock of member 3") && finding.contains("ahead"), "{finding}");
+    assert!(finding.contains("the clock of cosigner 3") && finding.contains("ahead"), "{finding}");
     assert!(
         get(&day.cluster, 1, "/metrics").contains("cosigner_peer_clock_ahead_seconds{peer=\"3\"}")
     );
@@ -51,7 +51,7 @@ fn a_disk_that_is_almost_full_is_named_by_all_until_there_is_room() {
     for id in [1, 2] {
         let finding = found(&day.cluster, id, "disk_space");
         assert!(
-            finding.contains("the disk of member 3") && finding.contains("make room"),
+            finding.contains("the disk of cosigner 3") && finding.contains("free up disk space"),
             "{finding}"
         );
     }
@@ -95,7 +95,7 @@ fn a_certificate_of_the_service_that_expires_is_named_before_callers_refuse_it()
         assert!(make.args(["-days", days]).current_dir(home).output().unwrap().status.success());
         for command in [&["config", "check"][..], &["doctor"]] {
             let said = said(&cluster, 1, command);
-            assert_eq!(said.contains("certificate of [service] expires in"), is_said, "{said}");
+            assert_eq!(said.contains("[service] certificate expires in"), is_said, "{said}");
         }
     }
 }

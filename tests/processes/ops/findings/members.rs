@@ -24,7 +24,7 @@ fn a_member_whose_raft_has_stopped_is_named_until_it_is_restarted() {
         get(&day.cluster, 3, "/").contains("Raft has stopped")
     };
     wait::until(TIMEOUT, || "raft_stopped".to_owned(), has_stopped);
-    assert!(found(&day.cluster, 1, "raft_stopped").contains("restart it"));
+    assert!(found(&day.cluster, 1, "raft_stopped").contains("restart that cosigner"));
     day.cluster.restart(3);
     day.is_well();
 }
@@ -39,7 +39,7 @@ fn a_member_that_misbehaves_is_named_by_the_others_who_sign_without_it() {
     let request = SignBytesRequest { value: b"bytes".to_vec(), ..SignBytesRequest::default() };
     raw.exchange(&Sum::SignBytesRequest(request));
     let finding = found(&day.cluster, 2, "member_misbehaves");
-    assert!(finding.contains("member 1 misbehaves") && finding.contains("stop it"), "{finding}");
+    assert!(finding.contains("cosigner 1 misbehaves") && finding.contains("stop it"), "{finding}");
     day.cluster.terminate(1);
     day.signs();
 }
@@ -55,7 +55,7 @@ fn a_member_with_an_earlier_list_is_told_which_one_to_add() {
     fs::copy(backup.join("cluster.toml"), home.join("cluster.toml")).unwrap();
     day.cluster.start(2);
     let finding = found(&day.cluster, 1, "earlier_list");
-    assert!(finding.contains("on member 2 run `cosigner member add`"), "{finding}");
+    assert!(finding.contains("on cosigner 2, run `cosigner member add`"), "{finding}");
 
     let list = fs::read_to_string(day.cluster.home(1).join("cluster.toml")).unwrap();
     let mut after = list.split_once(&address).unwrap().1.split('"');

@@ -81,7 +81,7 @@ impl Three {
         // Two do not get enough answers, unless the operator's word counts.
         let can_sign = is_free(&self.cluster)
             || ids == MEMBERS
-            || self.cluster.log(self.unlucky)[before..].contains("this disk is trusted");
+            || self.cluster.log(self.unlucky)[before..].contains("trusting this disk");
         if can_sign {
             wait::until(TIMEOUT, || self.cluster.log(self.unlucky), || is_free(&self.cluster));
             self.is_restored &= ids != MEMBERS;

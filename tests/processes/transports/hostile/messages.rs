@@ -245,10 +245,10 @@ fn kinds() -> Vec<Message> {
         m("proposal type 1", PROPOSAL, |height| proposed(height, 1)),
         m("proposal type 33", PROPOSAL, |height| proposed(height, 33)),
         m("proposal type -1", PROPOSAL, |height| proposed(height, -1)),
-        m("a vote request without a vote", Says("holds no vote"), |_| {
+        m("a vote request without a vote", Says("contains no vote"), |_| {
             Pb::new().message(3, &Pb::new().bytes(2, CHAIN.as_bytes())).0
         }),
-        m("a proposal request without a proposal", Says("holds no proposal"), |_| {
+        m("a proposal request without a proposal", Says("contains no proposal"), |_| {
             Pb::new().message(5, &Pb::new().bytes(2, CHAIN.as_bytes())).0
         }),
         m("an empty vote", Says("is neither 1"), |_| ask_vote(&Pb::new())),
@@ -258,7 +258,7 @@ fn kinds() -> Vec<Message> {
 
 /// Block ids that CometBFT would panic at, and odd ones that it would not.
 fn blocks() -> Vec<Message> {
-    const LENGTH: Expect = Says("where 0 or 32 are allowed");
+    const LENGTH: Expect = Says("must have 0 or 32");
     fn hash(height: i64, length: usize) -> Vec<u8> {
         let parts = Pb::new().int(1, 7).bytes(2, &PARTS);
         vote_for(height, &Pb::new().bytes(1, &[9; 64][..length]).message(2, &parts))
@@ -276,10 +276,10 @@ fn blocks() -> Vec<Message> {
         m("a part-set hash of 31 bytes", LENGTH, |height| parts_hash(height, 31)),
         m("a part-set hash of 33 bytes", LENGTH, |height| parts_hash(height, 33)),
         m("a part-set hash of 64 bytes", LENGTH, |height| parts_hash(height, 64)),
-        m("a validator address of 19 bytes", Says("validator address of 19"), |height| {
+        m("a validator address of 19 bytes", Says("validator address has 19"), |height| {
             vote(height, |vote| vote.bytes(6, &[1; 19]))
         }),
-        m("a validator address of 21 bytes", Says("validator address of 21"), |height| {
+        m("a validator address of 21 bytes", Says("validator address has 21"), |height| {
             vote(height, |vote| vote.bytes(6, &[1; 21]))
         }),
         m("no parts", Signed(|height| with_total(height, 0)), |height| {
@@ -311,8 +311,8 @@ fn times() -> Vec<Message> {
     fn at(height: i64, seconds: i64, nanos: i64) -> Vec<u8> {
         vote_at(height, &Pb::new().int(1, seconds).int(2, nanos))
     }
-    const YEARS: Expect = Says("are not within the years 1 to 9999");
-    const NANOSECONDS: Expect = Says("are not within 0 to 999999999");
+    const YEARS: Expect = Says("is outside the years 1 to 9999");
+    const NANOSECONDS: Expect = Says("is not between 0 and 999999999");
     const FIRST: i64 = -62_135_596_800;
     const LAST: i64 = 253_402_300_799;
     let m = Message::new;
@@ -394,15 +394,15 @@ fn chains() -> Vec<Message> {
     vec![
         m("a chain that is no UTF-8", Closed, |height| vote_of(height, &[0xff, 0xfe])),
         m("the key of a chain that is no UTF-8", Closed, |_| ask_key(&[0xc3, 0x28])),
-        m("an empty chain", Says("the chain id is empty"), |height| vote_of(height, b"")),
-        m("no chain", Says("the chain id is empty"), |height| {
+        m("an empty chain", Says("the chain ID is empty"), |height| vote_of(height, b"")),
+        m("no chain", Says("the chain ID is empty"), |height| {
             Pb::new().message(3, &Pb::new().message(1, &prevote(height))).0
         }),
-        m("the key of an empty chain", Says("the chain id is empty"), |_| ask_key(b"")),
-        m("another chain", Says("this signer is set up for chain"), |height| {
+        m("the key of an empty chain", Says("the chain ID is empty"), |_| ask_key(b"")),
+        m("another chain", Says("this signer is configured for chain"), |height| {
             vote_of(height, b"other-1")
         }),
-        m("the key of another chain", Says("this signer is set up for chain"), |_| {
+        m("the key of another chain", Says("this signer is configured for chain"), |_| {
             ask_key(b"other-1")
         }),
         m("a chain of 51 bytes", Says("is 51 bytes long"), |height| vote_of(height, &LONG)),
@@ -411,7 +411,7 @@ fn chains() -> Vec<Message> {
             vote_of(height, b"a\nWARN forged")
         }),
         m("a chain with an escape sequence", Says("control character"), |_| ask_key(b"\x1b[2J")),
-        m("our chain with a space behind", Says("this signer is set up for chain"), |height| {
+        m("our chain with a space behind", Says("this signer is configured for chain"), |height| {
             vote_of(height, format!("{CHAIN} ").as_bytes())
         }),
     ]
@@ -447,9 +447,11 @@ fn doubled() -> Vec<Message> {
             let request = Pb::new().bytes(2, b"other-1").message(1, &prevote(height));
             Pb::new().message(3, &request.bytes(2, CHAIN.as_bytes())).0
         }),
-        m("two chains, the first one ours", Says("this signer is set up for chain"), |height| {
-            Pb::new().message(3, &vote_request(&prevote(height)).bytes(2, b"other-1")).0
-        }),
+        m(
+            "two chains, the first one ours",
+            Says("this signer is configured for chain"),
+            |height| Pb::new().message(3, &vote_request(&prevote(height)).bytes(2, b"other-1")).0,
+        ),
         m("two seconds", Signed(|height| with_time(height, 5, 6)), |height| {
             vote_at(height, &time().int(1, 5))
         }),

@@ -42,8 +42,8 @@ const OTHERWISE: &str = "To continue without the file, use `--state-height H` wi
 /// oldest block. --state-height is rejected if that height already has a block or is more than 1000
 /// blocks ahead.
 ///
-/// An RPC error also rejects the state, unless the RPC comes from cosigner.toml and none of its
-/// nodes accepts a connection. The cosigner keeps checking until the key is active, and withdraws
+/// An RPC error also rejects the state. However, if all RPCs in cosigner.toml are unreachable, the
+/// command only warns. The cosigner keeps checking until the key is active, and withdraws
 /// its approval if it finds a later vote.
 ///
 /// This command also reactivates a chain that was handed over. In that case, approve on every

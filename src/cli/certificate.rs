@@ -102,13 +102,11 @@ pub(super) struct UseArgs {
     without: Vec<MemberId>,
 }
 
-/// Cancel a manual certificate rotation before `use`
+/// Cancel a certificate rotation before the next certificate is in use
 ///
-/// Use this command only for a rotation that was started with `cosigner certificate renew`. Run it
-/// on that cosigner, and on every cosigner that has accepted the next certificate.
-///
-/// Prefer `cosigner propose --certificate` for rotations. `cosigner approve --withdraw` withdraws
-/// such a proposal.
+/// Run this on the cosigner whose certificate was being rotated, and on every cosigner that has
+/// accepted the next certificate. After `cosigner propose --certificate`, first run
+/// `cosigner approve --withdraw` on each cosigner.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:

@@ -39,8 +39,8 @@ pub(super) struct Args {
     /// Select the chain (optional if the home directory has only one)
     #[arg(long, value_name = "CHAIN", value_parser = chain_id)]
     chain_id: Option<ChainId>,
-    /// Resume above this height without waiting for new blocks, as in a chain halt. The height must
-    /// have no block yet. Do NOT use this if the chain needs your vote to produce that block
+    /// Resume above this height, which must have no block yet, without waiting for new blocks. Use
+    /// it only in a halt that can end without your vote, because the key signs nothing at H
     #[arg(long, value_name = "H", value_parser = height)]
     height: Option<Height>,
     /// Resume a paused chain from its watermark. Use only if no other signer has signed with the

@@ -302,8 +302,8 @@ pub(super) const AWAITS_BEGIN: &str =
 const SUSPENDED: &str =
     "that block has a vote that the cosigners have no record of. See `cosigner resume --help`";
 
-const HANDED_OVER: &str = "handed over to another signer. Nothing is signed until you record what \
-     was signed since, with `cosigner begin`, `cosigner state import` or `cosigner state raise`";
+const HANDED_OVER: &str = "handed over to another signer. Nothing is signed. To take it back, \
+     permanently stop that signer first, then pass its final state to `cosigner begin`";
 
 /// What comes after a command that has written a member's watermark.
 const ASKS_NEXT: &str = "At its next start, this cosigner runs state recovery, as after a reboot. \

@@ -136,8 +136,8 @@ fn compare(node: &Node, chain: &ChainSettings, record: &Record, now: UnixMillis)
                      {ceiling}"
             ),
             format!(
-                "this is expected during a migration. Run `cosigner state ceiling --chain-id \
-                     {id} --clear` only if no other signer has taken over or has been set up to \
+                "this is expected while the chain is paused or migrating. Run `cosigner chain \
+                 resume --chain-id {id}` only if no other signer has taken over or has been set up to \
                      take over"
             ),
         );

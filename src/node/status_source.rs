@@ -204,9 +204,10 @@ impl StatusSource {
         let mut split = cluster.keys().values().filter(|key| key.threshold.is_some());
         if let Some(chain) = engine.snapshot.unserved.first() {
             return Some(format!(
-                "this cosigner has a share for chain {chain} but is not using it yet. Run \
-                 `cosigner reload`. If this message persists, copy the [[chain]] table from \
-                 another cosigner's cosigner.toml"
+                "this cosigner has a share for chain {chain} but does not serve it. If the chain \
+                 was moved out or removed, that is expected: do not re-add it while another signer \
+                 has the key. If the chain is new, run `cosigner reload`, or copy its [[chain]] \
+                 table from another cosigner's cosigner.toml"
             ));
         }
         let me = self.me;

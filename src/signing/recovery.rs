@@ -491,7 +491,7 @@ impl StateRecovery {
     /// changed.
     pub(crate) fn proven(&mut self, cx: &mut Context) -> bool {
         let Phase::Proving(state_current) = self.phase else { return false };
-        info!(incarnation = %self.signed_incarnation.incarnation(), "this disk is current: ready to sign");
+        info!(incarnation = %self.signed_incarnation.incarnation(), "state recovery is complete: ready to sign");
         self.phase = Phase::StateCurrent;
         self.lost = false;
         cx.participant.begin_signing(state_current);

@@ -35,8 +35,8 @@ fn page(program: &Command) -> String {
         "# Commands\n\n\
          <!-- Generated: {WRITE}=1 cargo test --test project commands_page -->\n\n\
          For flags, environment variables and examples, run `cosigner COMMAND --help` or `man cosigner-COMMAND`.\n\n\
-         - The home directory is `--home DIR` or `COSIGNER_HOME`. The default is `~/.cosigner`, or `/var/lib/cosigner` if only that\n  \
-         exists. Commands that create a home directory (`init`, `join`, `restore`) never choose `/var/lib/cosigner` by themselves.\n\
+         - The home directory is `--home DIR` or `COSIGNER_HOME`. The default is `~/.cosigner`, or `/var/lib/cosigner` if only that one\n  \
+         has a `cosigner.toml`. Commands that create a home directory (`init`, `join`, `restore`) never choose `/var/lib/cosigner` by themselves.\n\
          - A flag overrides its environment variable, which overrides [`cosigner.toml`](settings.md). An empty variable counts as\n  \
          unset, except that an empty `COSIGNER_OPS_LISTEN` turns off health, status and metrics.\n\
          - Results go to standard output, and everything else to standard error. See also the [exit codes](codes.md#exit-codes).\n"

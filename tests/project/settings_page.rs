@@ -223,8 +223,8 @@ fn the_page_about_settings_has_every_name_that_the_program_takes_and_no_other() 
         assert!(found, "there is a table {name}: add it to {PAGE} and to this test");
     }
     let error = parse("[[chain]]\nid = \"c\"\nkey = {}").unwrap_err();
-    let (_, backends) = error.split_once("one of ").unwrap();
-    for backend in backends.replace(" and ", ", ").split(", ") {
+    let (_, backends) = error.split_once("`backend`: ").unwrap();
+    for backend in backends.replace(" or ", ", ").split(", ") {
         assert!(page.contains(&format!("\n| `\"{backend}\"` | ")), "{PAGE} has no {backend}");
     }
 }

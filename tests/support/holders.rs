@@ -81,7 +81,7 @@ pub fn admit(cluster: &mut Cluster) -> (usize, String) {
     );
     fs::write(home.join("cosigner.toml"), settings).unwrap();
     cluster.start(new);
-    let is_current = || cluster.log(new).contains("this disk is current");
+    let is_current = || cluster.log(new).contains("ready to sign");
     wait::until(TIMEOUT, || cluster.log(new), is_current);
     (new, address)
 }

@@ -27,7 +27,8 @@ const MAX_POLLS_AFTER_APPROVAL: u32 = 100;
 /// Waits for the approvals, hands the key over on every cosigner, and writes their highest state as
 /// a CometBFT `priv_validator_state.json`. All cosigners must be online. The file is written only
 /// when no cosigner can sign any more, so the next signer may start as soon as this command
-/// succeeds. If the command is interrupted, run it again.
+/// succeeds. If the command is interrupted, run it again with another file name. Once the chain is
+/// removed, only `cosigner state export` on stopped cosigners can write its state again.
 ///
 /// Always write to a new file, never over a node's state file. To reactivate the chain on these
 /// cosigners, use `cosigner begin`.
@@ -185,8 +186,8 @@ fn failure(chain: &ChainId, error: &ExportError) -> Failure {
 pub(super) fn conclude(chain: &ChainId, holders: &HolderReports) -> Result<(), Failure> {
     holders.final_state().map_err(|error| failure(chain, &error))?;
     print(&format!(
-        "chain {chain} is handed over on all cosigners. `cosigner chain export` writes its state \
-         file\n"
+        "chain {chain} is handed over on all cosigners. The waiting `cosigner chain export` now \
+         writes the state file\n"
     ))
 }
 

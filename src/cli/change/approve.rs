@@ -243,8 +243,12 @@ fn described(change: &Change, list: &Cluster) -> String {
             .keys()
             .filter(|it| !wish.with.contains(it) && !wish.without.contains(it));
         let n = holders.count().saturating_add(wish.with.len());
-        let _ =
-            writeln!(text, "  chain {chain}: threshold {}-of-{} → {t}-of-{n}", now.t(), now.n());
+        let (before, after) = (format!("{}-of-{}", now.t(), now.n()), format!("{t}-of-{n}"));
+        let _ = if before == after {
+            writeln!(text, "  chain {chain}: threshold stays {after}")
+        } else {
+            writeln!(text, "  chain {chain}: threshold {before} → {after}")
+        };
         if usize::from(*t) == n {
             let _ = writeln!(
                 text,

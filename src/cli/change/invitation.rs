@@ -48,8 +48,8 @@ pub(in crate::cli) fn run(home: &Home, _: &Args) -> Result<(), Failure> {
         Invitation { roster: roster_of(&known.cluster, &known.certificates), addresses }
     ))?;
     note(format_args!(
-        "On each new machine, run `cosigner join --address HOST:PORT INVITATION` with the \
-         invitation above."
+        "On each new machine, run `cosigner join --address HOST:PORT INVITATION` with this \
+         invitation."
     ));
     Ok(())
 }

@@ -52,7 +52,11 @@ fn listening(ip: &str, host: &str, port: u16) -> String {
         (true, "127.0.0.1") => "[::1]",
         (true, _) => "[::]",
         // A public address may belong to a NAT gateway, so that the node cannot listen on it.
-        (false, _) if host.parse::<Ipv4Addr>().is_ok_and(|host| host.is_private()) => host,
+        (false, _)
+            if host.parse::<Ipv4Addr>().is_ok_and(|ip| ip.is_private() || ip.is_loopback()) =>
+        {
+            host
+        }
         _ => ip,
     };
     format!("{ip}:{port}")

@@ -63,7 +63,8 @@ fn steps(new: &NewCluster<'_>, threshold: Threshold, signer: &PeerId) -> String 
             ),
         ),
         format!(
-            "Copy each complete home directory to its own machine, for example:\n  \
+            "Back up each home directory with `cosigner backup`, and copy it to its own machine, \
+             for example:\n  \
              scp -rp {} HOST:/var/lib/cosigner\n\
              {validators}Then delete {out}/cosigner-* from this machine. Any {} of them together \
              reveal the key.",

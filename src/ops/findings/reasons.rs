@@ -102,8 +102,8 @@ const fn in_words(reason: NotReady) -> (&'static str, &'static str) {
         }
         NotReady::CeilingReached => (
             "the ceiling has been reached, and nothing above it is signed",
-            "this is expected during a migration. Clear the ceiling only if no other signer has \
-             taken over or has been set up to take over",
+            "this is expected while the chain is paused or migrating. Run `cosigner chain resume` \
+             only if no other signer has taken over or has been set up to take over",
         ),
         NotReady::NoValidator => {
             ("no node is reachable", "start the node, or check the network connection to it")

@@ -374,7 +374,7 @@ fn a_finding_knows_since_when_it_lasts_and_how_many_votes_were_missed_since() {
         timeline.date(&mut view);
         view.findings.iter().find(|it| it.word == "member_away").map(|it| it.age(now))
     };
-    assert_eq!(at(600, false, &[(1, "absent"), (2, "signed")]), None);
+    assert_eq!(at(599, false, &[(1, "absent"), (2, "signed")]), None);
     assert_eq!(at(601, true, &[(1, "absent"), (2, "signed")]).unwrap(), "for 0 s");
     assert_eq!(
         at(609, true, &[(2, "signed"), (3, "absent")]).unwrap(),
@@ -386,4 +386,27 @@ fn a_finding_knows_since_when_it_lasts_and_how_many_votes_were_missed_since() {
     );
     assert_eq!(at(902, false, &[(8, "signed")]), None);
     assert_eq!(at(903, true, &[(8, "signed")]).unwrap(), "for 0 s");
+}
+
+#[test]
+fn votes_that_were_missed_before_the_start_do_not_count_for_a_finding() {
+    let mut timeline = Timeline::default();
+    let mut missed_at = |now: u64, votes: Vec<Vote>| {
+        let mut all = healthy();
+        lose_third(&mut all);
+        let mut view = View { now: UnixMillis(now), ..view(all, votes) };
+        timeline.note(&view);
+        timeline.date(&mut view);
+        view.findings.iter().find(|finding| finding.word == "member_away").unwrap().missed_votes
+    };
+    let timed = |height, verdict, at| Vote { at, ..vote(height, verdict) };
+
+    assert_eq!(missed_at(600_000, Vec::new()), 0);
+    let history = vec![
+        timed(1, "absent", None),
+        timed(2, "absent", Some(590_000)),
+        timed(3, "signed", Some(591_000)),
+        timed(4, "absent", Some(600_500)),
+    ];
+    assert_eq!(missed_at(601_000, history), 1);
 }

@@ -25,6 +25,8 @@ pub struct Timeline {
     /// Since when too few members can sign.
     hindered: Option<Open>,
     missed: BTreeMap<String, Missed>,
+    /// When this process first looked, in milliseconds since the Unix epoch.
+    started: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -46,7 +48,7 @@ struct Missed {
 }
 
 impl Missed {
-    fn update(&mut self, votes: &[Vote]) {
+    fn update(&mut self, votes: &[Vote], started: u64) {
         let Some((first, last)) = votes.first().zip(votes.last()) else { return };
         // The chain has restarted from a lower height.
         let has_restarted = last.height.saturating_add(RESTART_GAP_BLOCKS) < self.counted_below;
@@ -55,7 +57,11 @@ impl Missed {
 
         let is_final = |height: &&i64| has_restarted || **height < self.counted_below;
         self.older = self.older.saturating_add(self.newest.iter().filter(is_final).count() as u64);
-        let missed = votes.iter().filter(|vote| vote.missed).map(|vote| vote.height);
+
+        // The disk and the other cosigners also report votes from before this process.
+        let is_recent = |vote: &&Vote| vote.at.is_none_or(|at| at >= started);
+        let recent = votes.iter().rev().take_while(is_recent);
+        let missed = recent.filter(|vote| vote.missed).map(|vote| vote.height);
         self.newest = missed.filter(|height| *height >= self.counted_below).collect();
     }
 }
@@ -99,8 +105,9 @@ impl Timeline {
         {
             info!(finding = word, chain, member, "this finding is over");
         }
+        let started = *self.started.get_or_insert(view.now.0);
         for (chain, votes) in view.votes.iter() {
-            self.missed.entry(chain.clone()).or_default().update(votes);
+            self.missed.entry(chain.clone()).or_default().update(votes, started);
         }
     }
 
@@ -154,7 +161,7 @@ mod tests {
         };
         let mut missed = Missed::default();
         let mut count = |from, to| {
-            missed.update(&votes(from, to));
+            missed.update(&votes(from, to), 0);
             missed.older + missed.newest.len() as u64
         };
 

@@ -65,7 +65,8 @@ impl fmt::Display for Hindrance {
         match unproven.is_empty() || absent.is_empty() {
             true => Ok(()),
             false => f.write_str(
-                ". If a cosigner is permanently offline, see `cosigner state trust-disk --help`",
+                ". If a cosigner is permanently offline and the waiting cosigner's disk was never \
+                 restored, see `cosigner state trust-disk --help`",
             ),
         }
     }

@@ -298,7 +298,7 @@ fn a_join_that_was_cut_off_is_finished_by_the_same_command() {
             }
             let third = run(&join(&ceremony, "third-1"));
             if lists < 3 {
-                third.refused(3, &["different cluster.toml (membership versions 2 and 1)"]);
+                third.refused(3, &["different cluster.toml files (membership versions 2 and 1)"]);
                 run(&join(&ceremony, SECOND)).done();
             } else {
                 third.done();

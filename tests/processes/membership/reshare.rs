@@ -257,7 +257,7 @@ fn another_machine_takes_the_place_of_one_that_is_lost_with_its_keys() {
     }
     cluster.start(3);
     // As the lost one has said before.
-    let is_current = || cluster.log(3).matches("this disk is current").count() == 2;
+    let is_current = || cluster.log(3).matches("ready to sign").count() == 2;
     wait::until(TIMEOUT, || cluster.log(3), is_current);
     let said = cluster.get(3, "/readyz").unwrap().body;
     assert!(said.contains("run `cosigner reshare` on another cosigner"), "{said}");

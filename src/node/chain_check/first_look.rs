@@ -75,15 +75,27 @@ impl ChainChecker {
             |node: Node| async move { (node.status.latest, self.look(chain, &node, record).await) };
         loop {
             let was_requested = chain.gate.is_requested();
+            let was_recovering = self.is_recovering(chain).await;
             let looks = reader.ask_nodes(look).await.map_err(Unchecked::from);
+            let is_busy = |error: &Unchecked| {
+                matches!(error, Unchecked::Rpc(RpcError::Busy)) && chain.gate.is_requested()
+            };
             let error = match looks.and_then(conclude) {
+                Err(error) if !is_busy(&error) => error,
+                // The look began at this disk's watermark, which may lag far behind the last
+                // signature. State recovery raises it to where any lost votes would begin.
+                _ if was_recovering => {
+                    while self.is_recovering(chain).await {
+                        sleep(POLL_INTERVAL).await;
+                    }
+                    continue;
+                }
                 Ok(()) => return,
                 // The node would show the open height only after it has got its signature.
-                Err(Unchecked::Rpc(why @ RpcError::Busy)) if chain.gate.is_requested() => {
+                Err(why) => {
                     return warn!(chain = %chain.id, %why,
                         "the chain check cannot see votes at the current height");
                 }
-                Err(error) => error,
             };
             chain.found().unchecked = Some(format!("{}: {error}", chain.urls));
 
@@ -148,6 +160,10 @@ impl ChainChecker {
             sleep(POLL_INTERVAL).await;
         }
         Err(Unchecked::Undecided)
+    }
+
+    async fn is_recovering(&self, chain: &WatchedChain) -> bool {
+        self.snapshot(&chain.id).await.is_some_and(|(engine, _)| engine.recovery.is_some())
     }
 
     /// Whether a threshold of holders are running with a proven disk.

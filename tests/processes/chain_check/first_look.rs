@@ -10,7 +10,7 @@ use crate::support::cluster::{CHAIN, Shape, edit};
 use crate::support::disk;
 use crate::support::findings::found;
 use crate::support::rig::Rig;
-use crate::support::rpc::Chain;
+use crate::support::rpc::{Chain, set_rpc};
 use crate::support::wait::{self, TIMEOUT};
 
 /// Makes images of all disks, runs `meanwhile`, and restores and reboots all machines.
@@ -54,6 +54,36 @@ fn a_restore_of_all_disks_is_noticed_by_the_votes_that_they_have_lost() {
         rig.refuses(3);
         rig.wait_all(|chain| chain["key_state"] != "active");
     }
+}
+
+#[test]
+fn a_cosigner_that_had_fallen_behind_searches_above_the_recovered_watermark() {
+    let mut rig = Rig::without_rpc(Shape::new(2, 3));
+    rig.start_all();
+    rig.cluster.wait_all_ready();
+    let behind = disk::snapshot(&mut rig.cluster, 1, "state", "behind");
+    rig.chain().letters.push_str(&"a".repeat(8));
+    rig.cluster.kill(1);
+    let last_kept = rig.sign(10);
+    rig.chain().commit(last_kept);
+
+    let images =
+        [2, 3].map(|id| disk::snapshot(&mut rig.cluster, id, "state", &format!("image-{id}")));
+    let lost = rig.sign(11);
+    rig.chain().commit(lost);
+    rig.chain().letters.push_str(&"a".repeat(100));
+    [2, 3].into_iter().for_each(|id| rig.cluster.kill(id));
+    for (id, image) in (1..).zip([&behind, &images[0], &images[1]]) {
+        disk::put_back(&rig.cluster, id, image);
+        rig.cluster.reboot(id);
+    }
+
+    // Only cosigner 1 can find the vote, and it reads the chain before the others have started.
+    set_rpc(&rig.cluster, 1, &rig.url);
+    rig.cluster.start(1);
+    rig.wait_compared(111);
+    [2, 3].into_iter().for_each(|id| rig.cluster.start(id));
+    rig.wait_state("suspended");
 }
 
 #[test]
